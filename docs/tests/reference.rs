@@ -50,24 +50,6 @@ fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [Stri
     rows.fold(start, |table, row| table + &row)
 }
 
-/// Returns the settings of `Config`. The documentation of each setting ends with its default value, which
-/// must match the actual one.
-fn settings() -> String {
-    let actual = format!("{:#?}", Config::default());
-    let actual: BTreeMap<&str, &str> =
-        actual.lines().filter_map(|line| line.trim().trim_end_matches(',').split_once(": ")).collect();
-    let fields = documented(&read("raft-actor/src/config.rs"), "pub struct Config");
-    assert_eq!(fields.len(), actual.len());
-    let rows = fields.into_iter().map(|(name, doc)| {
-        let (meaning, default) =
-            doc.rsplit_once(" Default: ").unwrap_or_else(|| panic!("{name} has no default"));
-        let default = default.trim_end_matches('.');
-        assert_eq!(plain(default), actual[name.as_str()], "the documented default of {name} is correct");
-        [format!("`{name}`"), default.to_owned(), meaning.to_owned()]
-    });
-    table(["Setting", "Default", "Meaning"], rows)
-}
-
 /// Converts a value to the format of `Debug`: `1 MiB` becomes `1048576`, and `50 ms` becomes `50ms`.
 fn plain(written: &str) -> String {
     let written = written.replace(',', "");
@@ -77,35 +59,63 @@ fn plain(written: &str) -> String {
     }
 }
 
-/// Returns these settings, without those that `Config` has, too.
-fn own_settings(definitions: &[Definition]) -> String {
-    let config = format!("{:#?}", Config::default());
-    let is_shared = |name: &str| config.contains(&format!(" {}: ", name.trim_end_matches("_ms")));
-    let rows = definitions.iter().filter(|setting| !is_shared(setting.name)).map(|setting| {
-        let default = if setting.required { "required" } else { setting.default };
-        [format!("`{}`", setting.name), default.to_owned(), setting.about.replace('\n', " ")]
+fn without(text: &str, phrases: &[&str]) -> String {
+    phrases.iter().fold(text.to_owned(), |text, phrase| text.replace(phrase, ""))
+}
+
+/// Returns the default of a setting in a form that a node accepts.
+fn default_of(setting: &Definition) -> String {
+    const MIB: u64 = 1 << 20;
+    match setting.default.parse::<u64>() {
+        _ if setting.required => "required".to_owned(),
+        Ok(bytes @ MIB..) if setting.name.contains("bytes") && bytes % MIB == 0 => {
+            format!("{}MiB", bytes / MIB)
+        }
+        _ => setting.default.to_owned(),
+    }
+}
+
+/// Returns the keys that a node reads, with their help texts. The page explains the units and the mark once.
+fn settings(definitions: &[Definition]) -> String {
+    const SAME: &str = " Use the same value on every node.";
+    let rows = definitions.iter().map(|setting| {
+        let about = setting.about.replace('\n', " ");
+        let mark = if about.contains(SAME) { "†" } else { "" };
+        let meaning = without(&about, &[SAME, ", in milliseconds", ", in bytes per second", ", in bytes"]);
+        [format!("`{}`{mark}", setting.name), default_of(setting), meaning]
     });
     table(["Setting", "Default", "Meaning"], rows)
 }
 
-/// Returns every variant of an error, with the text before and after "What to do:" in its documentation.
-fn errors(name: &str) -> String {
-    let sources = ERRORS.map(|file| read(&format!("raft-actor/src/{file}.rs")));
+/// Returns the variants of an error, with the text before and after "What to do:" in their documentation. The
+/// page explains `Stopped` once, and states the outcome above each table.
+fn errors(name: &str, sources: &[String]) -> String {
+    let outcomes: &[&str] = match name {
+        "WriteError" => &["The write was rejected: ", "The write was not applied: "],
+        "ChangeError" => &["Nothing was changed: "],
+        "TransferError" => &["Leadership was not transferred: "],
+        _ => &[],
+    };
     let variants = sources.iter().flat_map(|source| documented(source, &format!("pub enum {name}")));
-    let rows = variants.map(|(variant, doc)| {
+    let rows = variants.filter(|(variant, _)| variant != "Stopped").map(|(variant, doc)| {
         let (happened, advice) =
             doc.split_once("What to do: ").unwrap_or_else(|| panic!("{name}::{variant}"));
-        [format!("`{variant}`"), happened.trim().to_owned(), capitalized(advice)]
+        [format!("`{variant}`"), capitalized(&without(happened.trim(), outcomes)), capitalized(advice)]
     });
     table(["Error", "What happened", "What to do"], rows)
 }
 
-fn metrics() -> String {
-    let rows = METRICS.iter().map(|metric| {
-        let labels: Vec<String> = metric.labels.iter().map(|label| format!("`{label}`")).collect();
-        [format!("`{}`", metric.name), metric.kind().to_owned(), labels.join(", "), metric.help.to_owned()]
+/// Returns the metrics that only the leader has, or all others.
+fn metrics(of_leader: bool) -> String {
+    const LEADER: &str = "Only on the leader: ";
+    let rows = METRICS.iter().filter(|metric| metric.help.starts_with(LEADER) == of_leader).map(|metric| {
+        let name = match metric.labels {
+            [] => format!("`{}`", metric.name),
+            labels => format!("`{}{{{}}}`", metric.name, labels.join(",")),
+        };
+        [name, metric.kind().to_owned(), capitalized(metric.help.trim_start_matches(LEADER))]
     });
-    table(["Metric", "Type", "Labels", "Meaning"], rows)
+    table(["Metric and labels", "Type", "Meaning"], rows)
 }
 
 /// Returns the name of a variant as JSON shows it, without quotation marks.
@@ -202,10 +212,9 @@ fn meaning(option: &Arg) -> String {
 fn generated(name: &str) -> String {
     let raftctl = raftctl::commands::command_line;
     match name {
-        "settings" => settings(),
-        "settings of a program" => own_settings(DEFINITIONS),
+        "settings" => settings(DEFINITIONS),
         "settings of the example application" => {
-            own_settings(&example_app::settings::definitions()[DEFINITIONS.len()..])
+            settings(&example_app::settings::definitions()[DEFINITIONS.len()..])
         }
         "commands of raftctl" => usages(&raftctl()),
         "options of raftctl" => options(&raftctl(), &[]),
@@ -219,8 +228,10 @@ fn generated(name: &str) -> String {
         "commands of the example application" => usages(&example_app::commands::command_line()),
         "options of the example application" => own_options(),
         "errors of any application" => http_errors(),
-        "metrics" => metrics(),
-        error => errors(error),
+        "metrics" => metrics(false),
+        "metrics of the leader" => metrics(true),
+        "errors of HttpClient" => errors("ClientError", &[read("raft-net-http/client/src/http.rs")]),
+        error => errors(error, &ERRORS.map(|file| read(&format!("raft-actor/src/{file}.rs")))),
     }
 }
 
@@ -260,5 +271,33 @@ fn every_error_has_a_table() {
                 "errors.md has a table for {name}Error"
             );
         }
+    }
+}
+
+#[test]
+fn the_page_names_every_variant_of_feed_error() {
+    let page = read("docs/src/reference/errors.md");
+    let variants = documented(&read("raft-actor/src/node/feed.rs"), "pub enum FeedError");
+    assert!(!variants.is_empty());
+    for (variant, _) in variants {
+        assert!(page.contains(&format!("`FeedError::{variant}`")), "errors.md names {variant}");
+    }
+}
+
+#[test]
+fn every_field_of_config_has_a_key_and_documents_its_default() {
+    let actual = format!("{:#?}", Config::default());
+    let actual: BTreeMap<&str, &str> =
+        actual.lines().filter_map(|line| line.trim().trim_end_matches(',').split_once(": ")).collect();
+    let fields = documented(&read("raft-actor/src/config.rs"), "pub struct Config");
+    assert_eq!(fields.len(), actual.len());
+    // The page says where the fields of `Config` begin.
+    let keys = DEFINITIONS.iter().map(|setting| setting.name.trim_end_matches("_ms"));
+    let mut keys: Vec<&str> = keys.skip_while(|key| *key != "self_repair").collect();
+    keys.sort_unstable();
+    assert_eq!(keys, actual.keys().copied().collect::<Vec<_>>());
+    for (name, doc) in fields {
+        let (_, default) = doc.rsplit_once(" Default: ").unwrap_or_else(|| panic!("{name} has no default"));
+        assert_eq!(plain(default.trim_end_matches('.')), actual[name.as_str()], "the default of {name}");
     }
 }
