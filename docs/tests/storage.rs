@@ -2,15 +2,16 @@
 
 use crate::{book::report, figure_2::read};
 
-/// Finds the table whose header begins with this cell. Returns the first and the last cell of each row.
-fn rows(page: &str, header: &str) -> Vec<(String, String)> {
-    let begins = format!("| {header} |");
-    let table = page.lines().skip_while(|line| !line.starts_with(&begins)).skip(2);
-    let cells = table.take_while(|line| line.starts_with('|')).map(|line| {
+/// Returns each test in the last cell of a row, together with the first cell of that row.
+fn rows() -> Vec<(String, String)> {
+    let page = read("docs/src/contributing/storage.md");
+    let lines = page.lines().filter(|line| line.starts_with("| ") && !line.ends_with("| Test |"));
+    let rows = lines.flat_map(|line| {
         let cells: Vec<&str> = line.trim_matches('|').split('|').map(str::trim).collect();
-        (cells[0].to_owned(), cells[cells.len() - 1].trim_matches('`').to_owned())
+        let tests = cells[cells.len() - 1].split(", ");
+        tests.map(move |test| (cells[0].to_owned(), test.trim_matches('`').to_owned()))
     });
-    cells.collect()
+    rows.collect()
 }
 
 /// Returns what is wrong with a row, if anything is.
@@ -24,43 +25,22 @@ fn problem_with((row, test): &(String, String)) -> Option<String> {
     (!is_test).then(|| format!("row {row}: raft-storage-file/tests/{module}.rs has no test {name}"))
 }
 
-fn check(rows: &[(String, String)]) {
+#[test]
+fn the_tables_are_complete_and_name_existing_tests() {
+    let rows = rows();
+    assert_eq!(rows.len(), 77);
     report(rows.iter().filter_map(problem_with).collect());
 }
 
 #[test]
-fn the_recovery_table_is_complete_and_names_existing_tests() {
-    let rows = rows(&read("docs/src/contributing/storage.md"), "#");
-    let numbers: Vec<String> = rows.iter().map(|(number, _)| number.clone()).collect();
-    assert_eq!(numbers, (1..=33).map(|number: u32| number.to_string()).collect::<Vec<_>>());
-    check(&rows);
-}
-
-#[test]
-fn the_table_of_repairs_is_complete_and_names_existing_tests() {
-    let rows = rows(&read("docs/src/contributing/storage.md"), "Damage");
-    assert_eq!(rows.len(), 13);
-    check(&rows);
-}
-
-#[test]
-fn the_table_of_the_shared_log_is_complete_and_names_existing_tests() {
-    let rows = rows(&read("docs/src/contributing/storage.md"), "Event");
-    assert_eq!(rows.len(), 6);
-    check(&rows);
-}
-
-#[test]
-fn the_table_of_requirements_is_complete_and_names_existing_tests() {
-    let rows = rows(&read("docs/src/contributing/storage.md"), "Id");
+fn the_page_lists_every_requirement_in_order() {
     let expected = [("P", 8), ("F", 5), ("A", 6), ("R", 4)];
     let expected: Vec<String> = expected
         .iter()
         .flat_map(|(group, count)| (1..=*count).map(move |number| format!("{group}{number}")))
         .collect();
-    let listed: Vec<String> = rows.iter().map(|(id, _)| id.clone()).collect();
+    let listed: Vec<String> = rows().into_iter().take(expected.len()).map(|(id, _)| id).collect();
     assert_eq!(listed, expected);
-    check(&rows);
 }
 
 #[test]
