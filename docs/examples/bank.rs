@@ -7,9 +7,9 @@ mod state_machine;
 use state_machine::{Bank, Command};
 
 // ANCHOR: program
-use raft_service::{Error, ErrorKind, Service, Session, web};
+use raft_service::{Error, ErrorKind, Service, Session, tokio, web};
 
-#[actix_web::main]
+#[tokio::main]
 async fn main() -> std::process::ExitCode {
     let raft = Service::start(Bank::default()).await.with_queries();
     raft.serve(|app| {

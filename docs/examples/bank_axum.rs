@@ -4,16 +4,15 @@
 #[expect(unreachable_pub, reason = "the page shows it as part of the reader's own crate")]
 mod state_machine;
 
-use raft_service::{axum, tokio};
 use state_machine::{Bank, Command};
 
 // ANCHOR: program
-use axum::{
+use raft_service::axum::{
     Router,
     extract::{Path, State},
     routing::post,
 };
-use raft_service::{Error, ErrorKind, Service, Session};
+use raft_service::{Error, ErrorKind, Service, Session, tokio};
 
 #[tokio::main]
 async fn main() -> std::process::ExitCode {

@@ -9,8 +9,8 @@ use state_machine::{Bank, Command};
 // ANCHOR: program
 use std::{collections::HashSet, process::ExitCode};
 
-use actix_web::{HttpRequest, HttpResponse, http::Method, middleware::DefaultHeaders};
-use raft_service::{Definition, Error, ErrorKind, Service, web};
+use raft_service::actix_web::{HttpRequest, HttpResponse, http::Method, middleware::DefaultHeaders};
+use raft_service::{Definition, Error, ErrorKind, Service, tokio, web};
 
 const OWN: [Definition; 2] = [
     Definition::new("site", "https://app.example.com", "The origin whose pages may use the API."),
@@ -22,7 +22,7 @@ struct Own {
     api_keys: HashSet<String>,
 }
 
-#[actix_web::main]
+#[tokio::main]
 async fn main() -> ExitCode {
     let (builder, own) = Service::builder(Bank::default()).read_settings(&OWN, |values| Own {
         site: values.text("site"),

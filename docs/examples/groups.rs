@@ -1,6 +1,5 @@
 // Counters that are spread over eight Raft groups.
 
-// ANCHOR: program
 use std::{collections::BTreeMap, error::Error, process::ExitCode};
 
 use actix_web::web;
@@ -44,6 +43,7 @@ async fn main() -> ExitCode {
     serve(&Settings::of_this_process()).await.unwrap_or_else(cannot_start)
 }
 
+// ANCHOR: program
 async fn serve(settings: &Settings) -> Result<ExitCode, Box<dyn Error>> {
     let identity = Identity { cluster_id: settings.cluster_id, node_id: settings.node_id };
     // The groups run on two threads.

@@ -1,4 +1,6 @@
-//! The code that the guides show. Each file belongs to the page of the same name and runs as a test.
+//! The code that the guides show. Each module runs as a test.
+//!
+//! `guides/as_shown.sh` lets CI compile the same samples with only the dependencies of the README.
 
 mod custom_storage;
 mod dates;

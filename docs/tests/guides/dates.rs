@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 // ANCHOR: machine
 /// The end of each open lot, in seconds since 1970.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 struct Lots(BTreeMap<String, u64>);
 
 #[derive(Serialize, Deserialize)]
@@ -30,9 +30,9 @@ impl StateMachine for Lots {
 }
 // ANCHOR_END: machine
 
-fn close_lots(node: &Node<Lots>, unix_seconds: impl Fn() -> u64 + Clone + Send + Sync + 'static) {
+fn close_lots(raft: &Node<Lots>, unix_seconds: impl Fn() -> u64 + Clone + Send + Sync + 'static) {
     // ANCHOR: task
-    node.while_leading("closing", move |leading| {
+    raft.while_leading("closing", move |leading| {
         let unix_seconds = unix_seconds.clone();
         async move {
             loop {

@@ -10,22 +10,22 @@ use raft_actor_testkit::{Cluster, SimRuntime};
 
 use super::state_machine::{Bank, Command};
 
-async fn all_four(node: &Node<Bank>) -> Result<[u64; 4], ReadError> {
+async fn all_four(raft: &Node<Bank>) -> Result<[u64; 4], ReadError> {
     // ANCHOR: reads
     let balance = |bank: &Bank| bank.balances["anna"];
 
-    let latest = node.read(balance).await?;
-    let leased = node.read_with(Consistency::Lease, balance).await?;
-    let recent = node.read_with(Consistency::Within(Duration::from_millis(250)), balance).await?;
-    let local = node.read_with(Consistency::Local, balance).await?;
+    let latest = raft.read(balance).await?;
+    let leased = raft.read_with(Consistency::Lease, balance).await?;
+    let recent = raft.read_with(Consistency::Within(Duration::from_millis(250)), balance).await?;
+    let local = raft.read_with(Consistency::Local, balance).await?;
     // ANCHOR_END: reads
     Ok([latest, leased, recent, local])
 }
 
 /// Waits until the account has at least `goal`, and returns the balance.
-async fn wait_for_balance(node: &Node<Bank>, goal: u64) -> Result<u64, ReadError> {
+async fn wait_for_balance(raft: &Node<Bank>, goal: u64) -> Result<u64, ReadError> {
     // ANCHOR: wait
-    let balance = node
+    let balance = raft
         .wait_for(move |bank| {
             let balance = *bank.balances.get("anna")?;
             (balance >= goal).then_some(balance)

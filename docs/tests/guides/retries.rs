@@ -60,9 +60,9 @@ fn a_retry_in_a_session_is_applied_once() -> Result<(), Box<dyn Error>> {
 
 /// The rows that a program still has to send. In a real program, they are in a database.
 #[derive(Clone)]
-struct Outbox(BTreeMap<u64, Command>);
+struct Pending(BTreeMap<u64, Command>);
 
-impl Outbox {
+impl Pending {
     fn first(&self) -> Option<(u64, Command)> {
         self.0.first_key_value().map(|(id, command)| (*id, command.clone()))
     }
@@ -81,13 +81,13 @@ fn a_producer_that_restarts_repeats_its_rows_safely() -> Result<(), Box<dyn Erro
     simulator.run_until(async {
         let new = || Sessions::new(Bank::default());
         let cluster = Cluster::start(runtime.clone(), 3, Config::default(), new).await?;
-        let outbox = Outbox([(4, deposit(10)), (5, deposit(20)), (8, deposit(30))].into());
+        let pending = Pending([(4, deposit(10)), (5, deposit(20)), (8, deposit(30))].into());
         for _ in 0..2 {
             // After a crash, the rows can be there again.
-            let mut outbox = outbox.clone();
+            let mut pending = pending.clone();
             let nodes: Vec<Node<Sessions<Bank>>> = cluster.nodes().values().cloned().collect();
-            produce(runtime.clone(), nodes, &mut outbox).await?;
-            assert!(outbox.0.is_empty());
+            produce(runtime.clone(), nodes, &mut pending).await?;
+            assert!(pending.0.is_empty());
             let leader = cluster.node(cluster.leader().await);
             assert_eq!(leader.read(|sessions| sessions.machine().balances["anna"]).await?, 60);
         }
@@ -99,13 +99,13 @@ fn a_producer_that_restarts_repeats_its_rows_safely() -> Result<(), Box<dyn Erro
 async fn produce(
     runtime: SharedRuntime,
     nodes: Vec<Node<Sessions<Bank>>>,
-    outbox: &mut Outbox,
+    pending: &mut Pending,
 ) -> Result<(), Box<dyn Error>> {
-    // ANCHOR: producer
     let producer = Client::open_named(runtime, nodes, "deposits", ClientConfig::default()).await?;
-    while let Some((id, command)) = outbox.first() {
+    // ANCHOR: producer
+    while let Some((id, command)) = pending.first() {
         let balance = producer.write_as(id, command).await?;
-        outbox.finish(id, balance);
+        pending.finish(id, balance);
     }
     // ANCHOR_END: producer
     Ok(())

@@ -3,17 +3,15 @@
 // ANCHOR: machine
 use std::collections::BTreeMap;
 
-use raft_actor::{Position, StateMachine};
+use raft_service::{Position, StateMachine};
 use serde::{Deserialize, Serialize};
 
-/// The requests of clients.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Command {
     Deposit(String, u64),
     Withdraw(String, u64),
 }
 
-/// The balance of each account.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Bank {
     pub balances: BTreeMap<String, u64>,
@@ -61,12 +59,11 @@ impl StateMachine for Bank {
 
 use std::io;
 
-use raft_actor::{SnapshotView, StateMachineError};
+use raft_service::{SnapshotView, StateMachineError};
 
 // ANCHOR: queries
-use raft_actor::Queries;
+use raft_service::Queries;
 
-/// The queries of clients in other processes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Query {
     Balance(String),
@@ -88,6 +85,14 @@ impl Queries for Bank {
 
 // ANCHOR: test
 #[test]
+fn an_account_cannot_be_overdrawn() {
+    let (mut bank, at) = (Bank::default(), Position::default());
+    assert_eq!(bank.apply(at, Command::Deposit("anna".into(), 10)), Ok(10));
+    assert!(bank.apply(at, Command::Withdraw("anna".into(), 20)).is_err());
+}
+// ANCHOR_END: test
+
+#[test]
 fn a_restored_bank_continues_like_the_original() {
     let at = Position::default();
     let mut bank = Bank::default();
@@ -103,4 +108,3 @@ fn a_restored_bank_continues_like_the_original() {
     assert_eq!(bank.apply(at, command.clone()), Err("the balance is too low".into()));
     assert_eq!(restored.apply(at, command), Err("the balance is too low".into()));
 }
-// ANCHOR_END: test

@@ -11,11 +11,11 @@ use raft_actor_testkit::{Cluster, SimRuntime};
 // ANCHOR: machine
 use std::{collections::BTreeMap, time::Duration};
 
-use raft_actor::{ClusterTime, Position, StateMachine};
+use raft_service::{ClusterTime, Position, StateMachine};
 use serde::{Deserialize, Serialize};
 
 /// The token of each lock's holder, and when the lock expires.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 struct Locks(BTreeMap<String, (u64, ClusterTime)>);
 
 /// Acquires a lock. The holder can renew it with its token.
@@ -96,9 +96,9 @@ impl Dashboard {
     }
 }
 
-fn keep_current(node: &Node<Locks>, dashboard: Dashboard) {
+fn keep_current(raft: &Node<Locks>, dashboard: Dashboard) {
     // ANCHOR: task
-    node.while_leading("dashboard", move |leading| {
+    raft.while_leading("dashboard", move |leading| {
         let dashboard = dashboard.clone();
         async move {
             loop {

@@ -1,5 +1,7 @@
-//! What may change between two releases of a state machine. The pages about state machines and the simulator
+//! What may change between two releases of a state machine. The pages about migrations and the simulator
 //! show this code.
+
+use raft_service::SerdeMachine;
 
 use super::state_machine::{Bank, Command};
 
@@ -7,7 +9,7 @@ use super::state_machine::{Bank, Command};
 #[test]
 fn old_commands_stay_readable() {
     let samples = [Command::Deposit("anna".into(), 10), Command::Withdraw("anna".into(), 10)];
-    raft_actor_testkit::pins::check::<Bank>("tests/commands.txt", samples);
+    raft_actor_testkit::pins::check::<SerdeMachine<Bank>>("tests/commands.txt", samples);
 }
 // ANCHOR_END: pins
 
@@ -29,8 +31,7 @@ fn a_changed_command_is_found() {
     assert_eq!(check(&[&first, &second]), None);
 }
 
-// ANCHOR: rule
-use raft_actor::{Position, StateMachine};
+use raft_service::{Position, StateMachine};
 
 /// Adds numbers. Since version 2, the sum stops at 100.
 #[derive(Default)]
@@ -40,6 +41,7 @@ impl StateMachine for Sum {
     type Command = u64;
     type Output = u64;
 
+    // ANCHOR: rule
     fn version(&self) -> u32 {
         2
     }
@@ -49,8 +51,8 @@ impl StateMachine for Sum {
         self.0 = self.0.saturating_add(number).min(limit);
         self.0
     }
+    // ANCHOR_END: rule
 }
-// ANCHOR_END: rule
 
 #[test]
 fn the_sum_has_a_limit_since_version_2() {
