@@ -1,6 +1,8 @@
-# Three nodes on one machine, to try the example application: docker compose up
+# Three nodes on one machine, to try the example application.
+# The first start: RAFT_JOIN=false docker compose up
+# Later starts:    docker compose up
 #
-# The nodes have no certificates. Only programs on this machine can reach them.
+# The nodes have the setup of node.toml, except for TLS. Only programs on this machine can reach them.
 
 x-node: &node
   image: raft-example
@@ -12,7 +14,9 @@ x-node: &node
 x-settings: &settings
   RAFT_MEMBERS: 1=node1:7001,2=node2:7001,3=node3:7001
   RAFT_INSECURE: "true"
+  RAFT_JOIN: ${RAFT_JOIN:-true}
   RAFT_SELF_REPAIR: "true"
+  RAFT_VOTERS: "3"
   RAFT_HTTP_WORKERS: auto
   # This volume outlasts those of the nodes, but not this machine. For that, name a bucket.
   RAFT_BACKUP_TO: /backups

@@ -1,4 +1,5 @@
 # Three to five nodes of the example application. Clients use https://store:7001.
+# For the first start of a cluster, set RAFT_JOIN to "false".
 
 # The names of the pods, such as raft-1.raft. The nodes need them before they are ready.
 apiVersion: v1
@@ -86,9 +87,9 @@ spec:
             allowPrivilegeEscalation: false
             capabilities:
               drop: [ALL]
-          # RAFT_BACKUP_TO and the variables AWS_*. Without them, the nodes save no backups.
+          # RAFT_BACKUP_TO and the variables AWS_*.
           envFrom:
-            - secretRef: { name: raft-backups, optional: true }
+            - secretRef: { name: raft-backups }
           env:
             - name: RAFT_NODE_ID
               valueFrom:
@@ -100,9 +101,9 @@ spec:
             # Further pods are spares, until `raftctl resize` records another number.
             - name: RAFT_VOTERS
               value: "3"
-            # Set this to "true" once the cluster is healthy, so that empty volumes never form a second one.
+            # An empty pod never forms a cluster. Set this to "false" only to create or restore one.
             - name: RAFT_JOIN
-              value: "false"
+              value: "true"
             - name: RAFT_SELF_REPAIR
               value: "true"
             - name: RAFT_HTTP_WORKERS

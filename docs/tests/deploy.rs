@@ -1,11 +1,80 @@
-//! Compares the files in `docs/deploy` with the code.
+//! Compares the files in `docs/deploy` with the code, the template and the tutorial.
 
-use std::{io, process::ExitCode};
+use std::{collections::BTreeMap, io, process::ExitCode};
 
 use raft_actor::storage::StorageError;
 use raft_net_http::run::{EXIT_FAILED, EXIT_PORT_BUSY, cannot_start};
 
 use crate::figure_2::read;
+
+const PRODUCTION: &str = "docs/deploy/node.toml";
+/// The values of these settings depend on the machines. All others are the same in every deployment.
+const LOCAL: [&str; 8] =
+    ["node_id", "data", "address", "peer_address", "members", "client_addresses", "certs", "backup_to"];
+
+type Setup = BTreeMap<String, String>;
+
+/// Accepts both the keys of a file and the names of environment variables.
+fn setup_of<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> Setup {
+    let setting = |(name, value): (&str, &str)| {
+        let name = name.trim().trim_start_matches("RAFT_").to_lowercase();
+        let value = if LOCAL.contains(&name.as_str()) { "local" } else { value.trim_matches('"') };
+        (name, value.to_owned())
+    };
+    pairs.map(setting).collect()
+}
+
+fn setup_in(file: &str) -> Setup {
+    setup_of(read(file).lines().filter_map(|line| line.split_once(" = ")))
+}
+
+/// Returns the production settings that a container with these variables lacks or changes.
+fn deviations<'a>(variables: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<String> {
+    let image = read("docs/deploy/Dockerfile");
+    let defaults = image.lines().filter_map(|line| line.strip_prefix("ENV ")).flat_map(str::split_whitespace);
+    let mut actual = setup_of(defaults.filter_map(|word| word.split_once('=')));
+    actual.extend(setup_of(variables));
+    let mut production = setup_in(PRODUCTION);
+    production.retain(|name, value| actual.get(name) != Some(value));
+    production.into_keys().collect()
+}
+
+#[test]
+fn the_template_and_the_tutorial_have_the_production_setup() {
+    let production = setup_in(PRODUCTION);
+    let values = ["join", "self_repair", "voters", "certs", "backup_to"].map(|name| &production[name]);
+    assert_eq!(values, ["true", "true", "3", "local", "local"]);
+    assert_eq!(read("example-app/template/node.toml"), read(PRODUCTION));
+    assert_eq!(setup_in("docs/tutorial/7/machine1/node.toml"), production);
+}
+
+#[test]
+fn the_unit_overrides_nothing_of_the_production_setup() {
+    let unit = read("docs/deploy/raft.service");
+    let variables = unit.lines().filter_map(|line| line.strip_prefix("Environment=")?.split_once('='));
+    for name in setup_of(variables).keys() {
+        assert!(!setup_in(PRODUCTION).contains_key(name), "{name}");
+    }
+}
+
+#[test]
+fn the_pods_have_the_production_setup() {
+    let manifest = read("docs/deploy/kubernetes.yaml");
+    let lines = Vec::from_iter(manifest.lines().map(str::trim));
+    let variables = lines.windows(2).filter_map(|pair| {
+        Some((pair[0].strip_prefix("- name: RAFT_")?, pair[1].trim_start_matches("value: ")))
+    });
+    assert_eq!(deviations(variables), ["backup_to"]);
+    assert!(lines.contains(&"- secretRef: { name: raft-backups }"), "a required secret has `backup_to`");
+}
+
+/// The file is a trial on one machine, so it has no TLS, and one port per node.
+#[test]
+fn the_compose_file_has_the_production_setup_without_tls() {
+    let file = read("docs/deploy/compose.yaml").replace("${RAFT_JOIN:-true}", "true");
+    let variables = file.lines().filter_map(|line| line.trim().strip_prefix("RAFT_")?.split_once(": "));
+    assert_eq!(deviations(variables), ["certs", "client_addresses", "peer_address"]);
+}
 
 #[test]
 fn systemd_restarts_a_node_except_after_a_fatal_error() {

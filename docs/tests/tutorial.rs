@@ -100,7 +100,7 @@ fn every_crate_in_a_manifest_on_a_page_exists() {
     let pages = [
         "tutorial/queue",
         "tutorial/break-it",
-        "guides/frameworks",
+        "guides/service",
         "guides/compose",
         "guides/sqlite",
         "guides/shards",

@@ -48,7 +48,7 @@ fn the_composed_template_reserves_seats() {
 #[test]
 fn the_bank_responds_alike_with_actix_web_and_with_axum() {
     for bank in [program("bank"), program("bank-axum")] {
-        check_session(bank, &session_of(&read("docs/src/guides/frameworks.md")));
+        check_session(bank, &session_of(&read("docs/src/guides/service.md")));
     }
 }
 
@@ -61,6 +61,22 @@ fn the_template_reserves_seats() {
     let more = "$ sleep 1; curl -s localhost:7001/seats/C3/remaining | grep -c '^[1-5][0-9][0-9] '\n1\n\
                 $ curl localhost:7001/seats/A1/remaining\nthe seat is free or confirmed\n";
     check_session(env!("CARGO_BIN_EXE_template"), &(session + more));
+}
+
+/// Only the paths and the hosts differ from the file.
+#[test]
+fn the_template_runs_with_the_production_setup() {
+    let session = r#"$ raftctl certs new --cluster 1 --node={1=127.0.0.1,2=127.0.0.2,3=127.0.0.3} >created
+$ paths() { sed "s|/var/lib/raft|node$n|; s|/etc/raft/certs|certs/node-$n|; s|/mnt/||"; }
+$ hosts() { sed "s/id = 1/id = $n/; s/=10[.]/=127./g; s/0[.]0[.]0[.]0/127.0.0.$n/"; }
+$ for n in 1 2 3; do paths <"$DOCS/../example-app/template/node.toml" | hosts >node$n.toml; done
+$ mkdir -p backups/raft
+$ for n in 1 2 3; do cargo run -- --config node$n.toml --join=false >started; done
+$ raftctl --certs certs/operator health --wait 1m
+Node [..] leads. The cluster can lose one node.
+[..]
+"#;
+    check_session(env!("CARGO_BIN_EXE_template"), session);
 }
 
 #[test]
@@ -114,7 +130,7 @@ fn the_queue_of_chapter_7_runs_on_three_machines_and_refuses_strangers() {
 }
 
 #[test]
-fn the_queue_of_chapter_8_gets_its_jobs_back_from_a_backup() {
+fn the_queue_of_chapter_8_heals_a_lost_disk_and_gets_its_jobs_back_from_a_backup() {
     check_session(program("tutorial-6"), &session_of(&read("docs/src/tutorial/backup.md")));
 }
 

@@ -49,6 +49,17 @@ configure_nodes() {
     done
 }
 
+# Creates the directories of chapter 7.
+prepare_machines() {
+    raftctl certs new --cluster 1 --node={1,2,3}=127.0.0.1 >/dev/null
+    mkdir machine{1,2,3} backups
+    for n in 1 2 3; do
+        cp -r certs/node-$n machine$n/certs
+        sed "s/^node_id = 1/node_id = $n/; /address =/s/001/00$n/" \
+            "$DOCS/tutorial/7/machine1/node.toml" >machine$n/node.toml
+    done
+}
+
 # `pkill -9 -f 'jobqueue --config node2'` kills node 2. This function kills only nodes of this test, not other
 # programs with the same name.
 pkill() {
