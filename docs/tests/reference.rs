@@ -75,14 +75,12 @@ fn default_of(setting: &Definition) -> String {
     }
 }
 
-/// Returns the keys that a node reads, with their help texts. The page explains the units and the mark once.
+/// Returns the keys that a node reads, with their help texts. The page explains the units once.
 fn settings(definitions: &[Definition]) -> String {
-    const SAME: &str = " Use the same value on every node.";
     let rows = definitions.iter().map(|setting| {
         let about = setting.about.replace('\n', " ");
-        let mark = if about.contains(SAME) { "†" } else { "" };
-        let meaning = without(&about, &[SAME, ", in milliseconds", ", in bytes per second", ", in bytes"]);
-        [format!("`{}`{mark}", setting.name), default_of(setting), meaning]
+        let meaning = without(&about, &[", in milliseconds", ", in bytes per second", ", in bytes"]);
+        [format!("`{}`", setting.name), default_of(setting), meaning]
     });
     table(["Setting", "Default", "Meaning"], rows)
 }
