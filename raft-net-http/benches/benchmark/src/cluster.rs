@@ -36,6 +36,8 @@ pub struct Cluster {
     /// The limit of each node's heap, in MiB.
     pub memory_max: Option<u64>,
     pub program: Program,
+    /// The timeouts of a client without TLS.
+    pub client_config: raft_service::ClientConfig,
     voters: usize,
     agent: ureq::Agent,
     status_clients: Vec<HttpClient>,
@@ -53,6 +55,7 @@ impl Cluster {
             members: processes.members(voters),
             memory_max: None,
             program: program.clone(),
+            client_config: Default::default(),
             voters,
             agent: http::agent(STEP_TIMEOUT),
             status_clients: processes.addresses().into_iter().map(status_client).collect(),
@@ -166,7 +169,8 @@ impl Cluster {
     /// Connects to these nodes of the map.
     pub async fn client(&self, nodes: &[usize]) -> Result<Client<Map>> {
         let addresses = nodes.iter().map(|node| self.processes.address(*node));
-        Ok(raft_service::connect(addresses, self.tls.clone().unwrap_or_default()).await?)
+        let options = self.tls.clone().unwrap_or_else(|| self.client_config.clone().into());
+        Ok(raft_service::connect(addresses, options).await?)
     }
 
     pub fn status(&self, node: usize) -> Result<Value> {

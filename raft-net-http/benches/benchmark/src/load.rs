@@ -10,7 +10,7 @@ use std::{
 };
 
 use raft_service::{
-    Client, ConnectOptions, ShardClient,
+    Client, ShardClient,
     tokio::{task::JoinSet, time},
 };
 
@@ -61,7 +61,8 @@ impl Load {
             Program::Etcd => Load::through(cluster, cluster.leader()?, GRPC_CONNECTIONS).await,
             Program::Sharded { groups } => {
                 cluster.wait_for_groups(groups)?;
-                let client = raft_service::connect_sharded(cluster.addresses(), ConnectOptions::default());
+                let client =
+                    raft_service::connect_sharded(cluster.addresses(), cluster.client_config.clone());
                 Ok(Load::new(Requests::Sharded(client.await?)))
             }
             _ => Ok(Load::new(Requests::Write(cluster.connect().await?))),

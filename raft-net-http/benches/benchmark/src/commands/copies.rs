@@ -10,12 +10,10 @@ use std::{
 use clap::Args;
 use serde_json::Value;
 
-use super::counts::{SETTINGS, waves};
+use super::counts::{slow_cluster, waves};
 use crate::{
     Result,
-    cluster::Cluster,
     load::{Load, VALUE_BYTES},
-    program::Program,
     rounds::Rounds,
     table::Figures,
 };
@@ -72,7 +70,7 @@ fn copied_bytes(groups: u32, value_bytes: usize) -> Result<f64> {
 }
 
 async fn write(groups: u32, value_bytes: usize) -> Result {
-    let mut cluster = Cluster::started(&Program::with_groups(groups), SETTINGS)?;
+    let mut cluster = slow_cluster(groups)?;
     let load = Load::writes(&cluster).await?;
     // This opens the sessions, and finds the leaders.
     waves(&load, IN_FLIGHT, 8, 0).await?;

@@ -21,7 +21,7 @@ use tokio::{
 use crate::{
     Result,
     cluster::Cluster,
-    load::{Load, VALUE_BYTES},
+    load::{Load, TIMEOUT, VALUE_BYTES},
     positive,
     program::Program,
     rounds::Rounds,
@@ -30,7 +30,7 @@ use crate::{
 
 /// Under valgrind, the default timeouts would cause elections. Heartbeats and the scrub follow the clock, so
 /// they would dominate the counts.
-pub const SETTINGS: &str = "--heartbeat-interval-ms 1000 --election-timeout-min-ms 4000 \
+const SETTINGS: &str = "--heartbeat-interval-ms 1000 --election-timeout-min-ms 4000 \
     --election-timeout-max-ms 6000 --request-timeout-ms 30000 --scrub-bytes-per-second 0";
 
 /// Names the directory for the profiles, in a process under callgrind.
@@ -79,13 +79,13 @@ impl Counts {
     }
 
     async fn count(&self, groups: u32, profiles: &Path) -> Result<Figures> {
-        let cluster = Cluster::started(&Program::with_groups(groups), SETTINGS)?;
+        let cluster = slow_cluster(groups)?;
         let load = Load::writes(&cluster).await?;
         let processes = [vec![process::id()], cluster.process_ids()].concat();
         // This opens the sessions, creates the keys, and finds the leaders.
         waves(&load, 256, 2 * KEYS / 256, VALUE_BYTES).await?;
         command(&processes, "instrumentation on")?;
-        // callgrind translates all code again, which can make attempts time out.
+        // callgrind translates all code again.
         waves(&load, self.in_flight, 4, VALUE_BYTES).await?;
         command(&processes, "zero")?;
         without_timers(waves(&load, self.in_flight, WAVES, VALUE_BYTES)).await?;
@@ -107,6 +107,14 @@ impl Counts {
         }
         Ok(vec![("Instructions".into(), instructions), ("Allocations".into(), allocations)])
     }
+}
+
+/// Starts nodes that run under valgrind.
+pub fn slow_cluster(groups: u32) -> Result<Cluster> {
+    let mut cluster = Cluster::started(&Program::with_groups(groups), SETTINGS)?;
+    // After a timeout, the client would avoid the leader, and the counts would include forwarding.
+    (cluster.client_config.attempt_timeout, cluster.client_config.deadline) = (TIMEOUT, 4 * TIMEOUT);
+    Ok(cluster)
 }
 
 /// Stops the clock of the client, which would take the slow nodes for frozen ones, and probe them.
