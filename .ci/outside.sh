@@ -49,6 +49,8 @@ create_repository() {
     git -C "$repository" add --all
     git -C "$repository" -c user.name=ci -c user.email=ci@localhost commit --quiet --message copy
     create_readme_project "$outside/from-git" "git = \"file://$repository\""
+    # The samples of the main guides must compile with the README's dependencies.
+    docs/tests/guides/as_shown.sh >"$outside/from-git/src/lib.rs"
 }
 
 step_packages() {

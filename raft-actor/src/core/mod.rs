@@ -13,8 +13,8 @@
 //! always have the same effects.
 //!
 //! To read the code, begin with `interface.rs`, `step.rs` and `state.rs`. Each other file is one chapter of
-//! the Raft paper or the thesis, or one of the data structures `log.rs` and `progress.rs`. The page "The
-//! core" of the book lists them, and what the core adds to the paper.
+//! the Raft paper or the thesis, or one of the data structures `log.rs` and `progress.rs`. The page
+//! "Inside a node" of the book says what the core adds to the paper.
 //!
 //! # Rules for the caller
 //!

@@ -54,7 +54,9 @@ pub(crate) fn summarize(cluster: &Cluster, health: &Health) -> Summary {
     if cluster.members.voters.is_empty() && group.problems.is_empty() {
         return Summary {
             headline: format!("Node {asked} has not joined a cluster yet."),
-            advice: "Add it through one of the members.".to_owned(),
+            advice: "Add it through one of the members. Only if no cluster exists yet, start its first \
+                     nodes once with `--join=false`."
+                .to_owned(),
             ..Summary::default()
         };
     }
