@@ -20,7 +20,7 @@ use serde_json::json;
 use crate::{
     Result,
     app::{Command, DATA_GROUPS, Form},
-    cluster::{NODES, VOTERS},
+    cluster::NODES,
     load::random_key,
     torture::{Torture, VOTER_TIMEOUT},
 };
@@ -105,13 +105,46 @@ impl Torture {
             Fault::Damage => self.damage(node),
             Fault::Fill => self.fill(node),
             Fault::NoSpace => self.fail_all_writes(node, 10 + nth),
-            Fault::FlushFails => self.fail_flush(node, nth),
+            Fault::FlushFails => {
+                self.end_at(node, &format!("fdatasync,fsync:error=EIO:when={nth}"), Some(70))
+            }
             Fault::KillAtWrite => self.end_at(node, &format!("pwrite64:signal=KILL:when={nth}"), None),
             Fault::KillAtFlush => self.end_at(node, &format!("fdatasync,fsync:signal=KILL:when={nth}"), None),
             // strace counts per thread, and a snapshot has a thread of its own.
             Fault::KillAtRename => self.end_at(node, "/^rename:signal=KILL:when=1", None),
             Fault::Panic => self.panic_and_upgrade(),
         }
+    }
+
+    /// Returns whether the node is the spare of a sharded cluster, which writes nothing under load.
+    pub(crate) fn is_idle(&self, node: usize) -> Result<bool> {
+        if self.cluster.form != Form::Sharded {
+            return Ok(false);
+        }
+        // The spare does not run the group.
+        let ask = |other| self.cluster.operator_of(other, 1).cluster();
+        let members = ask(next(node)).or_else(|_| ask(next(next(node))))?.members;
+        Ok(members.addresses.keys().all(|id| id.0 != node as u64))
+    }
+
+    /// Waits for the effect of an injected fault. A traced node can start so slowly that the spare replaces
+    /// it first. This then restarts the node without the fault, and returns `None`.
+    fn await_effect<T>(
+        &mut self,
+        what: &str,
+        node: usize,
+        effect: impl Fn(&mut Torture) -> Result<T>,
+    ) -> Result<Option<T>> {
+        let effect = self.wait(what, |it| match effect(it) {
+            Err(_) if it.is_idle(node).unwrap_or(false) => Ok(None),
+            result => result.map(Some),
+        })?;
+        if effect.is_none() {
+            println!("         the spare has replaced node {node} before the fault");
+            self.stop(node, "KILL")?;
+            self.cluster.start(node)?;
+        }
+        Ok(effect)
     }
 
     /// Moves a shard that has data to the next group.
@@ -158,7 +191,7 @@ impl Torture {
         let health = self.cluster.health(next(node))?;
         let voters = self.cluster.operator_of(next(node), 0).cluster()?.members.voters;
         let id = NodeId(node as u64);
-        let has_shards = self.cluster.form == Form::Sharded && node <= VOTERS;
+        let has_shards = self.cluster.form == Form::Sharded && !self.is_idle(node)?;
         let votes = has_shards || voters.contains(&id);
         Ok(health.problems.iter().any(|it| it.nodes.contains(&id)) && !(votes && health.is_healthy))
     }
@@ -245,7 +278,10 @@ impl Torture {
     fn fail_all_writes(&mut self, node: usize, nth: u32) -> Result {
         let logged = self.cluster.processes.log(node).len();
         self.restart_traced(node, &format!("pwrite64,ftruncate,fallocate:error=ENOSPC:when={nth}+"))?;
-        self.wait("a failed write", |it| it.check_logged(node, logged, NO_SPACE))?;
+        if self.await_effect("a failed write", node, |it| it.check_logged(node, logged, NO_SPACE))?.is_none()
+        {
+            return Ok(());
+        }
         self.await_writes()?;
         match self.stop(node, "KILL")?.code() {
             None | Some(75) => self.cluster.start(node),
@@ -255,23 +291,22 @@ impl Torture {
         }
     }
 
-    fn fail_flush(&mut self, node: usize, nth: u32) -> Result {
-        let logged = self.cluster.processes.log(node).len();
-        self.end_at(node, &format!("fdatasync,fsync:error=EIO:when={nth}"), Some(70))?;
-        self.check_logged(node, logged, "Input/output error")
-    }
-
     /// Injects a fault that must end the node with `code`, and starts the node again as an operator would.
     fn end_at(&mut self, node: usize, injection: &str, code: Option<i32>) -> Result {
+        let logged = self.cluster.processes.log(node).len();
         self.restart_traced(node, injection)?;
-        let status = self.wait("supervisor: an injected fault", |it| {
+        let status = self.await_effect("supervisor: an injected fault", node, |it| {
             it.cluster.processes.take_exit(node).ok_or_else(|| {
                 let snapshots = it.cluster.operator_of(node, 1).take_snapshots();
                 format!("node {node} runs after these snapshots: {snapshots:?}").into()
             })
         })?;
+        let Some(status) = status else { return Ok(()) };
         if status.code() != code {
             return Err(format!("supervisor: after {injection}, node {node} has ended with {status}").into());
+        }
+        if injection.contains("EIO") {
+            self.check_logged(node, logged, "Input/output error")?;
         }
         self.await_writes()?;
         self.cluster.start(node)

@@ -120,9 +120,8 @@ impl Torture {
                 })?;
                 node = leader.map_or(node, |leader| leader.0 as usize);
             }
-            // The spare of a sharded cluster writes nothing under load.
-            if self.cluster.form == Form::Sharded && fault.needs_writes() {
-                node = node.min(VOTERS);
+            if fault.needs_writes() && self.wait("availability: the members", |it| it.is_idle(node))? {
+                node = node % NODES + 1;
             }
             println!("{:>5} s: {fault:?}, node {node}", began.elapsed().as_secs());
             let write = self.write_to_repeat()?;
