@@ -152,8 +152,8 @@ fn a_removal_that_would_stop_the_cluster_is_recognized() {
 fn a_node_outside_the_cluster_says_so() {
     let mut new = reports(&[2]);
     edit(&mut new, 2, |node| *node = NodeStatus { id: node.id, ..NodeStatus::default() });
-    let expected = "Node 2 has not joined a cluster yet. Add it through one of the members. Only if no cluster \
-                    exists yet, start its first nodes once with `--join=false`.";
+    let expected = "Node 2 has not joined a cluster yet. Add it through one of the members. Only if no \
+                    cluster exists yet, start its first nodes once with `--join=false`.";
     assert_eq!(cluster(new).summary, expected);
 }
 
