@@ -8,7 +8,7 @@ use actix_web::{
     web::Bytes,
 };
 use futures_util::future::LocalBoxFuture;
-use raft_actor::{BatchStateMachine, Consistency, NodeId, Queries, ShardId};
+use raft_actor::{BatchStateMachine, Config, Consistency, NodeId, Queries, ShardId, sessions::KeyedRequest};
 use raft_actor_protocol::{
     ApiError,
     batch::ItemHead,
@@ -19,6 +19,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     Body, Budget, Failure, Format, KeyHeader, SessionHeaders, WholeFloats, check, header, invalid,
+    key::{fingerprint_of_body, warn_of_ignored_key},
     whole_floats::as_integers,
 };
 
@@ -57,6 +58,27 @@ impl Call {
             let body = copy.as_deref().and_then(as_integers).ok_or(failure)?;
             self.format.decode_for::<S, _>(Ok(body), &self.budget)
         })
+    }
+
+    /// Identifies a request to `/raft/v1/write` by its key and its bytes, if the node uses keys there.
+    pub(super) fn keyed(&self, config: &Config, body: &Body) -> Result<Option<KeyedRequest>, ApiError> {
+        if config.idempotency_key_lifetime.is_none() {
+            if !matches!(self.key, Ok(None)) {
+                warn_of_ignored_key();
+            }
+            return Ok(None);
+        }
+        match self.key.as_ref().map_err(ApiError::clone)?.as_ref() {
+            Some(_) if self.item.is_some() => {
+                Err(invalid("a batch can't have the header Idempotency-Key; send single requests"))
+            }
+            Some(_) if self.session()?.is_in_session() => {
+                Err(invalid("a write can't have both a session and an Idempotency-Key; send one of them"))
+            }
+            key => Ok(key
+                .zip(body.as_ref().ok())
+                .map(|(key, body)| key.request(None, fingerprint_of_body(body)))),
+        }
     }
 
     pub(super) fn session(&self) -> Result<SessionHeaders, ApiError> {

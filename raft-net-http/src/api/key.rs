@@ -4,7 +4,7 @@ use std::sync::Once;
 
 use actix_web::HttpRequest;
 use raft_actor::{
-    BatchStateMachine, Config, Node, Sessions, Sharded, ShardedNode, WriteError,
+    BatchStateMachine, Node, Sessions, Sharded, ShardedNode, WriteError,
     sessions::{KeyedRequest, SessionOutput},
     state_machine::request_fingerprint,
 };
@@ -12,7 +12,7 @@ use raft_actor_protocol::{ApiError, error::ErrorKind, requests::IDEMPOTENCY_KEY_
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
-use super::{Body, Failure, call::Call, checked, invalid, unexpected};
+use super::{Failure, checked, invalid, unexpected};
 
 const KEY_CHARS_MAX: usize = 255;
 
@@ -86,32 +86,13 @@ pub fn fingerprint(request: &impl Serialize) -> Result<u64, ApiError> {
     request_fingerprint(request).map_err(|error| invalid(format!("cannot serialize the request: {error}")))
 }
 
-impl Call {
-    /// Identifies a request to `/raft/v1/write` by its key and its bytes, if the node uses keys there.
-    pub(super) fn keyed(&self, config: &Config, body: &Body) -> Result<Option<KeyedRequest>, ApiError> {
-        if config.idempotency_key_lifetime.is_none() {
-            if !matches!(self.key, Ok(None)) {
-                warn_of_ignored_key();
-            }
-            return Ok(None);
-        }
-        match self.key.as_ref().map_err(ApiError::clone)?.as_ref() {
-            Some(_) if self.item.is_some() => {
-                Err(invalid("a batch can't have the header Idempotency-Key; send single requests"))
-            }
-            Some(_) if self.session()?.is_in_session() => {
-                Err(invalid("a write can't have both a session and an Idempotency-Key; send one of them"))
-            }
-            // The bytes do not depend on the build, so the 16 bits that name it are zero.
-            key => Ok(key.zip(body.as_ref().ok()).map(|(key, body)| {
-                key.request(None, u64::from_be_bytes(prefix(&Sha256::digest(body))) >> 16)
-            })),
-        }
-    }
+/// The bytes of a body do not depend on the build, so the 16 bits that name it are zero.
+pub(super) fn fingerprint_of_body(body: &[u8]) -> u64 {
+    u64::from_be_bytes(prefix(&Sha256::digest(body))) >> 16
 }
 
 /// Earlier releases have accepted such requests, so the route can't refuse them.
-fn warn_of_ignored_key() {
+pub(super) fn warn_of_ignored_key() {
     static WARNED: Once = Once::new();
     WARNED.call_once(|| {
         tracing::warn!(
