@@ -108,6 +108,13 @@ step_counts() {
     lock_as_the_workspace "$manifest"
     need_program valgrind valgrind
     cargo run --release --quiet --manifest-path "$manifest"
+    # A whole write, with real processes. Its batches vary, so these limits are about a tenth above the counts.
+    manifest=raft-net-http/benches/benchmark/Cargo.toml
+    lock_as_the_workspace "$manifest"
+    cargo build --release --quiet --manifest-path "$manifest"
+    local counts=("$CARGO_TARGET_DIR/release/benchmark" counts --rounds 1)
+    "${counts[@]}" --groups 0 --instructions-max 59000 --allocations-max 39
+    "${counts[@]}" --groups 1 --instructions-max 66000 --allocations-max 42
 }
 
 # run_seeds COUNT FIRST...: runs COUNT seeds of the mixed simulation from each first seed.
