@@ -37,10 +37,9 @@ pub(crate) use budget::with_budget;
 #[doc(hidden)]
 pub use database::{DatabaseFailure, DatabaseMonitor, DatabaseWork, SharedMonitor};
 pub use digest::Digest;
-pub(crate) use digest::executable_id;
 #[doc(hidden)]
-pub(crate) use digest::is_same_request;
 pub use digest::{build_of, request_fingerprint};
+pub(crate) use digest::{executable_id, is_same_request};
 pub use encoding::{Encoding, check_command};
 pub(crate) use encoding::{
     cannot_decode, check_decodable, encode, encode_or_explain, explain_decoding, explain_encoding,

@@ -220,7 +220,10 @@ impl KeyTable {
     pub(super) fn record(&mut self, now: ClusterTime, key: &KeyUse, output: &[u8], budget: u64) {
         let expires = now.after(key.lifetime).0.to_be_bytes();
         let output = if output.len() <= OUTPUT_BYTES_MAX { output } else { &[] };
-        self.insert(Receipt([&expires[..], &key.id, &key.user, &key.fingerprint, output].concat().into()));
+        // A retry renews a claim. The first fingerprint stays, as in the shard of the write.
+        let first = self.get(key.id).filter(|it| it.expires() >= now);
+        let fingerprint = first.map_or(key.fingerprint, Receipt::fingerprint);
+        self.insert(Receipt([&expires[..], &key.id, &key.user, &fingerprint, output].concat().into()));
         while self.large_bytes > budget
             && let Some(oldest) = self.large.first().cloned()
         {

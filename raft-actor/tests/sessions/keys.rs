@@ -160,16 +160,15 @@ fn the_first_format_of_the_built_in_commands_keeps_its_meaning() {
     assert_eq!(unknown, Err("this build has no outbox named \"sails\"".to_owned()));
 }
 
-/// Returns whether the state takes the second request with a key for a retry of the first.
-fn is_retry(fingerprints: [u64; 2]) -> bool {
+/// Returns whether the state takes all claims of a key for retries of the first.
+fn is_retry<const N: usize>(fingerprints: [u64; N]) -> bool {
     let mut state = Sessions::new(Sizes::default());
-    let [_, second] = fingerprints.map(|fingerprint| {
-        let bytes = [&[4, 0][..], &[1; 24], &fingerprint.to_be_bytes(), &[60, 0, 2, 9, 3]].concat();
+    fingerprints.iter().all(|fingerprint| {
+        let bytes = [&[4, 1][..], &[1; 24], &fingerprint.to_be_bytes(), &[60, 0, 2, 9]].concat();
         let mut entry = Logged(bytes.into(), true, None);
         state.apply_batch(&mut Batch::new(&mut entry)).unwrap();
-        count_of(entry.2.unwrap())
-    });
-    second == Ok(1)
+        count_of(entry.2.unwrap()).is_ok()
+    })
 }
 
 #[test]
@@ -195,8 +194,16 @@ fn empty_fields_tell_requests_apart_only_within_a_build() {
         let [one, other] = pair.map(|it| request_fingerprint(&it).unwrap());
         assert!(is_retry([one, one]) && !is_retry([one, other]));
         let in_another_build = other ^ (1 << 48);
-        assert!(is_retry([one, in_another_build]) && !is_retry([one, in_another_build ^ 1]));
+        assert!(is_retry([one, in_another_build, one ^ (1 << 48)]));
+        assert!(!is_retry([one, in_another_build ^ 1]));
     }
+    #[derive(Serialize)]
+    struct Mute {
+        is_muted: bool,
+    }
+    let types =
+        [request_fingerprint(&Mute { is_muted: false }), request_fingerprint(&Change::Price { cents: 0 })];
+    assert!(!is_retry(types.map(Result::unwrap)));
 }
 
 #[test]

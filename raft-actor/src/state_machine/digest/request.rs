@@ -11,7 +11,7 @@
 
 use serde::{Serialize, de::value::Error};
 
-use super::{build_of, hasher::hash_of_request};
+use super::{executable::executable_id, hasher::hash_of_request};
 
 /// Returns the fingerprint of a request. This is public only for `raft-service`.
 ///
@@ -20,7 +20,7 @@ use super::{build_of, hasher::hash_of_request};
 /// The value can't be serialized.
 pub fn request_fingerprint<T: Serialize + ?Sized>(value: &T) -> Result<u64, Error> {
     let (exact, lasting) = (hash_of_request(value, false)?, hash_of_request(value, true)?);
-    Ok((build_of::<T>() << 48) | (exact & 0xffff_0000_0000) | (lasting & 0xffff_ffff))
+    Ok((executable_id() << 48) | (exact & 0xffff_0000_0000) | (lasting & 0xffff_ffff))
 }
 
 /// Compares two big-endian fingerprints. Every replica applies this rule, so it must never change.
