@@ -17,7 +17,7 @@ use std::{
     error::Error,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -57,8 +57,8 @@ use crate::{
     error::{ApiError, Done, ErrorKind},
     headers::{Headers, bearer},
     requests::{
-        FORWARDS_TO_HEADER, FROM_HEADER, LEADER_HEADER, MESSAGE_PACK, OpenSession, OpenedSession, POSTCARD,
-        QUERY_PATH, SESSION_PATH, SHARD_COUNT_PATH, WRITE_PATH,
+        CLUSTER_HEADER, FORWARDS_TO_HEADER, FROM_HEADER, LEADER_HEADER, MESSAGE_PACK, OpenSession,
+        OpenedSession, POSTCARD, QUERY_PATH, SESSION_PATH, SHARD_COUNT_PATH, WRITE_PATH,
     },
 };
 
@@ -241,21 +241,19 @@ impl ConnectOptions {
         };
         #[cfg(not(feature = "tls"))]
         let http = Http::Plain(builder.build(connector));
-        let addresses = endpoints(addresses);
         let shared = Arc::new(Shared {
-            is_foreign: addresses.iter().map(|_| AtomicBool::new(false)).collect(),
             http,
             headers: self.headers,
             cluster: OnceLock::new(),
             unreachable: Mutex::default(),
             forwarded_to: AtomicU64::new(0),
         });
-        let connect = |(position, address)| {
+        let connect = |address: String| {
             let (node, leader) = (Arc::default(), AtomicU64::new(0));
             let batchers = [Batcher::new(WRITE_PATH, WRITES_MAX), Batcher::new(QUERY_PATH, QUERIES_MAX)];
-            RemoteNode { address, position, node, shard: None, leader, batchers, shared: shared.clone() }
+            RemoteNode { address, node, shard: None, leader, batchers, shared: shared.clone() }
         };
-        let connections = addresses.into_iter().enumerate().map(connect).collect();
+        let connections = endpoints(addresses).into_iter().map(connect).collect();
         (Arc::new(TokioRuntime::current()), connections, self.config)
     }
 }
@@ -279,11 +277,9 @@ impl Http {
 
 /// The data that all connections of a client share.
 struct Shared {
-    /// Whether the last response from each address came from another cluster.
-    is_foreign: Vec<AtomicBool>,
     http: Http,
     headers: Headers,
-    /// The cluster that the session belongs to.
+    /// The first cluster that has named itself. All later requests must reach it.
     cluster: OnceLock<ClusterId>,
     /// When the last attempt to connect to each node has failed, or the last write has timed out.
     unreachable: Mutex<BTreeMap<u64, Instant>>,
@@ -304,8 +300,6 @@ impl Shared {
 /// A node in another process.
 struct RemoteNode {
     address: String,
-    /// The position among the addresses.
-    position: usize,
     /// The id of the node, or 0 until it has answered.
     node: Arc<AtomicU64>,
     shard: Option<ShardId>,
@@ -360,7 +354,6 @@ impl RemoteNode {
         let (address, node, shared) = (self.address.clone(), self.node.clone(), self.shared.clone());
         RemoteNode {
             address,
-            position: self.position,
             node,
             shard,
             leader: AtomicU64::new(0),
@@ -414,7 +407,7 @@ impl RemoteNode {
                 }
                 Delivery::Failure(failure) => {
                     self.leader.store(0, Ordering::Relaxed);
-                    return Err(self.pass_over_other_cluster(failure));
+                    return Err(failure);
                 }
                 Delivery::SendAlone => {}
             }
@@ -424,29 +417,9 @@ impl RemoteNode {
             let response = self.post(path, headers, content_type(encoding), body).await?;
             let (status, is_success) = (response.status(), is_success(&response, content_type(encoding)));
             let body = response.into_body().collect().await.map_err(|_| Failure::Broken)?.to_bytes();
-            if is_success {
-                Ok(body)
-            } else {
-                Err(self.pass_over_other_cluster(failure_in(path, status, &body)))
-            }
+            if is_success { Ok(body) } else { Err(failure_in(path, status, &body)) }
         })
         .await
-    }
-
-    /// If another cluster has taken this address, our node is unreachable. The refusal is final only if that
-    /// has happened to all addresses.
-    fn pass_over_other_cluster(&self, failure: Failure) -> Failure {
-        let Failure::Answer(ApiError { error: ErrorKind::WrongCluster, done: Done::No, message, .. }) =
-            &failure
-        else {
-            return failure;
-        };
-        self.shared.is_foreign[self.position].store(true, Ordering::Relaxed);
-        if self.shared.is_foreign.iter().all(|it| it.load(Ordering::Relaxed)) {
-            return failure;
-        }
-        self.avoid();
-        Failure::NotSent(format!("{}: {message}", self.address))
     }
 
     async fn post(
@@ -485,7 +458,6 @@ impl RemoteNode {
         let answer = answer.map_err(|error| self.failure(&error))?;
         // The ids of another cluster mean other nodes.
         if answer.status() != StatusCode::MISDIRECTED_REQUEST {
-            self.shared.is_foreign[self.position].store(false, Ordering::Relaxed);
             self.remember_node(answer.headers());
         }
         Ok(answer)
@@ -544,6 +516,9 @@ impl RemoteNode {
         if let Some(leader) = id(FORWARDS_TO_HEADER) {
             self.shared.forwarded_to.store(leader, Ordering::Relaxed);
         }
+        if let Some(cluster) = id(CLUSTER_HEADER) {
+            self.shared.cluster.get_or_init(|| ClusterId(cluster));
+        }
         if let Some(node) = id(FROM_HEADER) {
             self.node.store(node, Ordering::Relaxed);
         }
@@ -554,8 +529,15 @@ impl RemoteNode {
         let body: Body = Body::new(Encoding::Postcard, &request);
         match self.send::<OpenedSession>(SESSION_PATH, self.headers(), body).await {
             Ok(OpenedSession { session, is_resumed, cluster_id }) => {
-                // All later requests must reach the cluster of the first session.
-                let _ = self.shared.cluster.set(cluster_id);
+                // In our cluster, the id of this session could be that of another client.
+                let ours = *self.shared.cluster.get_or_init(|| cluster_id);
+                if ours != cluster_id {
+                    let reason = format!(
+                        "the client uses cluster {ours}, but {} belongs to cluster {cluster_id}",
+                        self.address
+                    );
+                    return Err(WriteError::Rejected { reason });
+                }
                 Ok(if is_resumed { SessionOutput::Resumed(session) } else { SessionOutput::Opened(session) })
             }
             // An unused session does no harm, so the client can stop here, and report the problem.

@@ -7,7 +7,7 @@ use std::sync::{
 
 use raft_service::{
     Client, ClientConfig, Service, ShardedService, connect, connect_sharded,
-    raft_actor::{GroupId, NodeId},
+    raft_actor::{GroupId, NodeId, types::ClusterId},
     raft_actor_client::{
         Operator,
         error::{ApiError, ErrorKind},
@@ -142,23 +142,6 @@ async fn a_follower_forwards_the_writes_that_the_address_of_the_leader_refuses()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_gives_up_only_if_another_cluster_has_taken_all_its_addresses() {
-    let mut site = Site::start().await;
-    let open = async |nodes: [u64; 3]| {
-        let addresses = nodes.map(|it| site.cluster.address(it));
-        connect::<Counters>(addresses, ClientConfig::default().with_deadline(TIMEOUT)).await.unwrap()
-    };
-    let (lost, client) = (open([3, 3, 3]).await, open([3, 1, 2]).await);
-    site.client = client;
-    site.refusal.set(ErrorKind::WrongCluster).unwrap();
-    for _ in 0..3 {
-        assert_ne!(site.write().await, 3);
-    }
-    let error = lost.write(add("a", 1)).await.unwrap_err();
-    assert!(matches!(error, raft_actor::ClientError::Refused(_)), "{error}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_sharded_client_finds_the_leader_of_its_only_shard() {
     let receiver = Arc::<AtomicU64>::default();
     let shared = receiver.clone();
@@ -182,4 +165,32 @@ async fn a_sharded_client_finds_the_leader_of_its_only_shard() {
         }
     };
     timeout(TIMEOUT, writes).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sharded_client_never_uses_the_address_of_another_cluster() {
+    let [ours, other] = [1, 2].map(|id| {
+        Cluster::start(async move |settings| {
+            let mut settings = patient(settings);
+            settings.cluster_id = ClusterId(id);
+            let builder = ShardedService::<Counters>::builder().shards(2).initial_groups(1);
+            let raft = builder.settings(settings).start().await?;
+            tokio::spawn(raft.clone().serve(|_| ()));
+            Ok(raft)
+        })
+    });
+    let open = async |addresses: Vec<String>| {
+        let mut config = ClientConfig::default().with_deadline(TIMEOUT);
+        config.attempt_timeout = TIMEOUT;
+        connect_sharded::<Counters>(addresses, config).await.unwrap()
+    };
+    let reader = open(vec![ours.address(1)]).await;
+    // Each shard starts with another address, so some keys reach the other cluster first.
+    let mut refusals = 0;
+    for key in ["a", "b", "c", "d", "e", "f", "g", "h"] {
+        let result = open(vec![ours.address(1), other.address(1)]).await.write(add(key, 1)).await;
+        assert_eq!(reader.write(add(key, 0)).await.unwrap(), u64::from(result.is_ok()), "{result:?}");
+        refusals += u32::from(result.is_err_and(|it| it.to_string().contains("belongs to cluster 2")));
+    }
+    assert!(refusals > 0);
 }

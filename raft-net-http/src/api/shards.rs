@@ -2,7 +2,7 @@
 
 use std::{mem, sync::Arc};
 
-use actix_web::{HttpMessage, HttpRequest, web};
+use actix_web::{HttpMessage, HttpRequest, http::header::HeaderName, web};
 use raft_actor::{
     ClusterId, GroupId, ReadError, ShardId, Sharded, ShardedNode,
     sessions::SessionLimits,
@@ -12,8 +12,8 @@ use raft_actor_protocol::{
     ApiError,
     error::ErrorKind,
     requests::{
-        FIND_SHARD_PATH, GIVE_UP_PATH, INSTALL_SHARD_PATH, OPEN_SHARD_PATH, SESSION_PATH, SHARD_COUNT_PATH,
-        SHARD_HEADER, SHARDS_PATH,
+        CLUSTER_HEADER, FIND_SHARD_PATH, GIVE_UP_PATH, INSTALL_SHARD_PATH, OPEN_SHARD_PATH, SESSION_PATH,
+        SHARD_COUNT_PATH, SHARD_HEADER, SHARDS_PATH,
     },
 };
 use serde::Deserialize;
@@ -175,7 +175,10 @@ async fn open_session<S: Sharded>(
 }
 
 async fn count<S: Sharded>(shared: Data<S>, request: HttpRequest, _: Body) -> Answer {
-    query_answer(shared.check(&request)?.0, shared.node.shard_count().await)
+    let mut response = query_answer(shared.check(&request)?.0, shared.node.shard_count().await)?;
+    // A sharded client opens its sessions later, so it learns its cluster here.
+    response.headers_mut().insert(HeaderName::from_static(CLUSTER_HEADER), shared.cluster_id.0.into());
+    Ok(response)
 }
 
 async fn find<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {

@@ -28,6 +28,8 @@ use crate::{
 
 pub(super) struct RemoteConnection {
     node: RemoteNode,
+    /// The position of the node among the addresses.
+    position: usize,
     search: Arc<LeaderSearch>,
 }
 
@@ -37,7 +39,7 @@ impl RemoteConnection {
         position: usize,
         shard: Option<ShardId>,
     ) -> RemoteConnection {
-        RemoteConnection { node: search.nodes[position].for_shard(shard), search: search.clone() }
+        RemoteConnection { node: search.nodes[position].for_shard(shard), position, search: search.clone() }
     }
 
     /// Sends a write once: to the leader if the search has found it, and otherwise to this node. Also returns
@@ -49,7 +51,7 @@ impl RemoteConnection {
         mut time_left: Duration,
     ) -> (WriteAnswer<S>, bool) {
         let route = self.search.route();
-        let position = route.position.unwrap_or(self.node.position);
+        let position = route.position.unwrap_or(self.position);
         let node = route.position.map_or(&self.node, |leader| &self.search.nodes[leader]);
         let mut call = pin!(node.call(WRITE_PATH, headers, body));
         let response = loop {
@@ -68,18 +70,18 @@ impl RemoteConnection {
         let answer = match response.and_then(|body| decode(S::ENCODING, &body)) {
             // Another process may have taken the address. Only this node's refusal is final.
             Err(Failure::Answer(ApiError {
-                error: ErrorKind::Unauthenticated | ErrorKind::Forbidden,
+                error: ErrorKind::WrongCluster | ErrorKind::Unauthenticated | ErrorKind::Forbidden,
                 done: Done::No,
                 message,
                 ..
-            })) if position != self.node.position => Err(WriteError::Unreachable { reason: message }),
+            })) if position != self.position => Err(WriteError::Unreachable { reason: message }),
             output => output.map(SessionOutput::Output).or_else(write_failure),
         };
         match answer {
             Ok(_) | Err(WriteError::Rejected { .. }) => self.search.follow_hint(),
             Err(_) => self.search.forget(position),
         }
-        (answer, position != self.node.position)
+        (answer, position != self.position)
     }
 
     /// Returns the request for a write, or else that for a new session.
