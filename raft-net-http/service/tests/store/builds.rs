@@ -101,6 +101,12 @@ async fn the_data_of_a_service_in_memory_is_refused_and_stays_unchanged() {
         assert_eq!(raft.write(support::add("a", 1)).await.unwrap(), total);
         if has_snapshot {
             raft.node().snapshot().await.unwrap();
+            // A shutdown does not wait until the previous snapshot is deleted.
+            let names = || fs::read_dir(data.path().join("snapshots")).unwrap().flatten().map(|it| it.path());
+            sharded::until(async || {
+                names().filter(|it| it.extension() == Some("snap".as_ref())).count() == 1
+            })
+            .await;
         }
         raft.node().shutdown().await;
         // The guide suggests a volume there.
