@@ -1,5 +1,5 @@
 //! Keys and named outboxes in backups. Each fixture has the payments 1 and 2 under these keys, and both mails
-//! wait. The fixtures also pin the hashes of keys and requests, so never record them again.
+//! wait. The fixtures also pin the hashes of keys and requests, so a released one must never change.
 
 use std::{fs, path::Path};
 
