@@ -109,8 +109,10 @@ async fn no_write_of_a_remote_client_is_lost_or_doubled_when_the_leader_is_kille
     let clients = start_clients(&cluster, &stopped).await;
     for _ in 0..2 {
         sleep(Duration::from_millis(500)).await;
-        let status = cluster.done(1, &["status"]);
-        let leader = status.split(' ').nth(1).and_then(|id| id.parse().ok()).expect("a node leads");
+        // On a busy machine, an election can run at any time.
+        let leader = raft_harness::wait_for(Duration::from_secs(60), "a leader", || {
+            cluster.done(1, &["status"]).split(' ').nth(1)?.parse().ok()
+        });
         cluster.stop(leader, "KILL");
         sleep(Duration::from_secs(1)).await;
         cluster.start(leader);

@@ -92,8 +92,10 @@ impl Site {
     }
 
     fn lead(&self, node: u64) {
+        let (operator, node) = (Operator::new([self.cluster.address(node)], TIMEOUT), Some(NodeId(node)));
+        // The transfer is refused if the node leads already.
         eventually(|| {
-            Operator::new([self.cluster.address(node)], TIMEOUT).move_leader(Some(NodeId(node))).ok()
+            (operator.move_leader(node).is_ok() || operator.cluster().ok()?.leader == node).then_some(())
         });
     }
 
