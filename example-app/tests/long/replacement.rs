@@ -165,18 +165,23 @@ fn all_sharded_machines_are_replaced_and_the_cluster_scales_up_and_down() {
 #[test]
 fn member_replace_gives_the_new_node_a_vote_that_the_old_one_has_lent() {
     let mut cluster = start("serve", "");
-    (4..=5).for_each(|node| add(&mut cluster, node));
+    add(&mut cluster, 4);
     let refusal = |cluster: &Cluster, old, new| {
-        through(&cluster.address(5), &format!("member replace {old} {new} {}", cluster.address(new)))
+        through(&cluster.address(4), &format!("member replace {old} {new} {}", cluster.address(new)))
             .unwrap_err()
             .1
     };
     assert!(refusal(&cluster, 4, 1).contains("already a voter"));
     for (old, new, voters) in [(3, 5, [1, 2, 5]), (2, 4, [1, 4, 5])] {
         cluster.signal(old, "TERM");
+        // The vote goes to the first spare that responds, so node 4 must be the only one until now.
+        if new == 5 {
+            add(&mut cluster, 5);
+        }
         assert!(refusal(&cluster, 1, 4).contains(&format!("node 4 is replacing node {old}")));
         assert!(refusal(&cluster, old, 1).contains("node 1 is already a voter"));
         run(&cluster, &format!("member replace {old} {new} {}", cluster.address(new)));
-        assert_eq!(cluster.status(5).unwrap().members.voters, voters.map(raft_actor::NodeId));
+        let members = Operator::new([cluster.address(5)], TIMEOUT).cluster().unwrap().members;
+        assert_eq!(members.voters, voters.map(raft_actor::NodeId));
     }
 }
