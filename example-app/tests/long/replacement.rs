@@ -181,7 +181,7 @@ fn member_replace_gives_the_new_node_a_vote_that_the_old_one_has_lent() {
         assert!(refusal(&cluster, 1, 4).contains(&format!("node 4 is replacing node {old}")));
         assert!(refusal(&cluster, old, 1).contains("node 1 is already a voter"));
         run(&cluster, &format!("member replace {old} {new} {}", cluster.address(new)));
-        let members = Operator::new([cluster.address(5)], TIMEOUT).cluster().unwrap().members;
-        assert_eq!(members.voters, voters.map(raft_actor::NodeId));
+        let voters = voters.map(raft_actor::NodeId);
+        wait_until(TIMEOUT, "the new voters", || cluster.status(5).unwrap().members.voters == voters);
     }
 }
