@@ -87,7 +87,12 @@ mod as_root {
         ];
         let flags = flags.into_iter().chain(backup.map(|file| ("restore", file.to_str().unwrap())));
         let flags = flags.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-        let settings = Settings::read(&mut Sources { flags, ..Sources::default() }.read(DEFINITIONS)?);
+        let mut settings = Settings::read(&mut Sources { flags, ..Sources::default() }.read(DEFINITIONS)?);
+        if addresses.len() > 1 {
+            // A busy machine must cause no election, because `Trio` needs node 1 as its leader.
+            settings.raft.election_timeout_min = Duration::from_millis(1500);
+            settings.raft.election_timeout_max = Duration::from_millis(2500);
+        }
         store::builder::<List>().settings(settings).start().await
     }
 

@@ -13,7 +13,7 @@ use raft_storage_file::{FileSnapshots, Identity, repair::self_repair};
 
 use crate::{
     sharded::until,
-    support::{Counters, add, patient, settings},
+    support::{Counters, add, patient, settings, slow_elections},
 };
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -48,6 +48,7 @@ fn with_damaged_blocks(mut settings: Settings, log: &str, count: usize) -> Setti
 #[tokio::test]
 async fn a_node_with_a_damaged_log_starts_and_gets_its_entries_back() {
     let mut cluster = Cluster::start(async |settings| {
+        let settings = slow_elections(settings);
         let raft = Service::builder(Counters::default()).settings(damaged(settings, "raft")).start().await?;
         tokio::spawn(raft.clone().serve(|_| {}));
         Ok(raft)
@@ -67,6 +68,7 @@ async fn a_node_with_a_damaged_log_starts_and_gets_its_entries_back() {
 #[tokio::test]
 async fn a_sharded_node_with_a_damaged_log_starts() {
     let mut cluster = Cluster::start(async |settings| {
+        let settings = slow_elections(settings);
         let builder = ShardedService::<Counters>::builder().settings(damaged(settings, "wal"));
         let raft = builder.initial_groups(1).shards(1).start().await?;
         tokio::spawn(raft.clone().serve(|_| {}));
@@ -129,6 +131,7 @@ async fn a_file_of_the_application_is_no_damaged_snapshot() {
 #[tokio::test]
 async fn without_a_survey_a_damaged_file_is_repaired_but_a_missing_one_is_not() {
     let mut cluster = Cluster::start(async |settings| {
+        let settings = slow_elections(settings);
         let raft = Service::builder(Counters::default()).settings(patient(settings)).start().await?;
         tokio::spawn(raft.clone().serve(|_| {}));
         Ok(raft)
@@ -225,7 +228,7 @@ async fn a_sharded_node_without_join_heals_a_deleted_group_0() {
     let mut cluster = Cluster::start(async |mut settings| {
         settings.raft.self_repair = true;
         let builder = ShardedService::<Counters>::builder().initial_groups(1).shards(1);
-        let raft = builder.settings(patient(settings)).start().await?;
+        let raft = builder.settings(patient(slow_elections(settings))).start().await?;
         tokio::spawn(raft.clone().serve(|_| {}));
         Ok(raft)
     });

@@ -80,6 +80,13 @@ pub(crate) fn patient(mut settings: Settings) -> Settings {
     settings
 }
 
+/// Keeps a busy machine from causing elections, which fail the pending writes without a session.
+pub(crate) fn slow_elections(mut settings: Settings) -> Settings {
+    settings.raft.election_timeout_min = Duration::from_millis(1500);
+    settings.raft.election_timeout_max = Duration::from_millis(2500);
+    settings
+}
+
 /// A single node, which shuts down before its directory is deleted.
 pub(crate) struct Single {
     pub(crate) raft: Service<Counters>,

@@ -23,7 +23,7 @@ use raft_service::{
 };
 
 use super::{house::*, *};
-use crate::support::{TIMEOUT, eventually, patient};
+use crate::support::{TIMEOUT, eventually, patient, slow_elections};
 
 fn problems(address: &str) -> Vec<String> {
     let operator = Operator::new([address], TIMEOUT);
@@ -77,7 +77,7 @@ async fn a_sharded_drill_delivers_nothing_and_a_partial_one_is_unhealthy() {
     let received = Received::default();
     let seen = received.clone();
     let cluster = Cluster::start(async move |settings| {
-        let mut settings = patient(settings);
+        let mut settings = patient(slow_elections(settings));
         settings.raft.drill = settings.node_id.0 != 3;
         let is_drill = settings.raft.drill;
         let builder = ShardedService::<House<Price>>::builder().shards(2).initial_groups(1);
@@ -240,7 +240,7 @@ type Directories = Arc<Mutex<BTreeSet<PathBuf>>>;
 
 fn noting(directories: &Directories, settings: Settings) -> Settings {
     directories.lock().unwrap().insert(settings.data.clone());
-    patient(settings)
+    patient(slow_elections(settings))
 }
 
 fn traces(directories: &Directories) -> Vec<PathBuf> {
@@ -253,7 +253,8 @@ fn has_name(bytes: &[u8]) -> bool {
 }
 
 fn purge(address: String, directories: &Directories) {
-    assert!(traces(directories).len() >= 3, "the files of each node have the name");
+    // A write needs only a quorum, so one node can lag.
+    raft_harness::wait_until(TIMEOUT, "the name on each node", || traces(directories).len() >= 3);
     let result = Operator::new([address], TIMEOUT).purge().unwrap();
     assert_eq!((result.purged.len(), result.failed), (3, Default::default()));
     assert_eq!(traces(directories), [] as [PathBuf; 0]);

@@ -20,7 +20,10 @@ use raft_storage_file::{
 };
 
 use super::{Command, DATABASE, ITEMS, Shop, add, alone, compact, count, serve, until};
-use crate::{sharded, support::TIMEOUT};
+use crate::{
+    sharded,
+    support::{TIMEOUT, slow_elections},
+};
 
 const PAGE_BYTES: usize = 4096;
 const ROWS: usize = 100;
@@ -105,7 +108,7 @@ async fn after_a_flipped_bit_in_any_page_no_read_is_wrong_and_the_node_heals() {
             copy(&intact, &settings.data);
             flip(&settings.data.join(DATABASE), offset, bit);
         }
-        serve(settings).await
+        serve(slow_elections(settings)).await
     });
     let (leader, mut random) = (cluster.leader().await, fastrand::Rng::with_seed(1));
     let follower = leader % 3 + 1;
@@ -163,7 +166,7 @@ async fn a_single_node_and_the_tool_never_accept_a_damaged_header_or_page() {
 async fn a_leader_that_meets_damage_turns_clients_away_and_heals_while_it_runs() {
     let cluster = Cluster::start(async |mut settings: Settings| {
         settings.raft.scrub_bytes_per_second = 0;
-        serve(settings).await
+        serve(slow_elections(settings)).await
     });
     let leader = cluster.leader().await;
     let (raft, other) = (cluster.node(leader), cluster.node(leader % 3 + 1));
@@ -216,7 +219,7 @@ async fn damage_fails_no_command_and_a_restart_rebuilds_the_database_from_a_whol
 
 #[tokio::test(flavor = "multi_thread")]
 async fn if_all_files_are_damaged_or_deleted_each_node_writes_a_new_one_from_its_cache() {
-    let mut cluster = Cluster::start(serve);
+    let mut cluster = Cluster::start(async |settings| serve(slow_elections(settings)).await);
     cluster.node(cluster.leader().await).write(Command::Tag("pear".into(), "juicy".into())).await.unwrap();
     for id in 1..=3 {
         compact(cluster.node(id)).await;
@@ -249,7 +252,7 @@ async fn if_all_files_are_damaged_or_deleted_each_node_writes_a_new_one_from_its
 async fn self_repair_replaces_a_damaged_snapshot_of_a_store() {
     let mut cluster = Cluster::start(async |mut settings: Settings| {
         settings.raft.self_repair = true;
-        serve(settings).await
+        serve(slow_elections(settings)).await
     });
     let leader = cluster.leader().await;
     let follower = leader % 3 + 1;

@@ -196,7 +196,7 @@ async fn a_node_that_finds_damage_at_its_start_gets_the_capacities_of_the_leader
         } else {
             super::start::<Queues<2>>(settings.clone()).await?.node().shutdown().await;
         }
-        let raft = super::start::<Queues<50>>(settings).await?;
+        let raft = super::start::<Queues<50>>(crate::support::slow_elections(settings)).await?;
         tokio::spawn(raft.clone().serve(|_| {}));
         Ok(raft)
     });

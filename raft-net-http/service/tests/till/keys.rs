@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{FORMS, Form, Site, machine::Command};
 use crate::{
     sharded::replace_group,
-    support::{connect, eventually, exchange},
+    support::{connect, eventually, exchange, slow_elections},
 };
 
 const WRITE: &str = "/raft/v1/write";
@@ -73,6 +73,7 @@ fn a_key_belongs_to_one_user_and_one_request() {
 fn the_client_api_uses_keys_only_with_the_setting() {
     for form in FORMS {
         let site = Site::start(form, |it| {
+            *it = slow_elections(it.clone());
             it.raft.idempotency_key_lifetime = (it.node_id.0 < 3).then_some(Duration::from_secs(600));
         });
         let write = |node, cents| site.post(node, WRITE, &["idempotency-key: a"], &pay(cents));
@@ -88,6 +89,7 @@ fn the_client_api_uses_keys_only_with_the_setting() {
 fn at_a_limit_new_keys_are_refused_and_all_else_works() {
     for form in [Form::Memory, Form::Store] {
         let site = Site::start(form, |it| {
+            *it = slow_elections(it.clone());
             (it.raft.idempotency_keys_max, it.raft.idempotency_user_keys_max) = (Some(3), Some(2));
         });
         let statuses = [("anna", "a"), ("anna", "b"), ("anna", "c"), ("ben", "a"), ("anna", "a")];
