@@ -399,19 +399,24 @@ impl RemoteNode {
         })?;
         let batcher = self.batcher(path);
         let _in_flight = batcher.map(|batcher| batcher.count_call());
-        if let Some(delivery) = batcher.and_then(|it| it.enqueue(self, encoding, headers.of_item(), &body)) {
-            match delivery.await.map_err(|_| Failure::Broken)? {
-                Delivery::Success { body, leader } => {
+        let queued = match batcher {
+            Some(batcher) => batcher.enqueue(self, encoding, headers.of_item(), body),
+            None => Err(body),
+        };
+        let body = match queued {
+            Ok(delivery) => match delivery.await.map_err(|_| Failure::Broken)? {
+                (Delivery::Success { body, leader }, _) => {
                     self.leader.store(leader.unwrap_or(0), Ordering::Relaxed);
                     return Ok(body);
                 }
-                Delivery::Failure(failure) => {
+                (Delivery::Failure(failure), _) => {
                     self.leader.store(0, Ordering::Relaxed);
                     return Err(failure);
                 }
-                Delivery::SendAlone => {}
-            }
-        }
+                (Delivery::SendAlone, body) => body,
+            },
+            Err(body) => body,
+        };
         // The box keeps the futures of batched calls small.
         Box::pin(async {
             let response = self.post(path, headers, content_type(encoding), body).await?;

@@ -31,6 +31,18 @@ pub(super) enum Delivery {
     SendAlone,
 }
 
+/// A call that waits for its delivery. It gets its request back, because a clone would allocate.
+pub(super) struct Caller {
+    pub(super) request: Bytes,
+    pub(super) sender: oneshot::Sender<(Delivery, Bytes)>,
+}
+
+impl Caller {
+    pub(super) fn deliver(self, delivery: Delivery) {
+        let _ = self.sender.send((delivery, self.request));
+    }
+}
+
 /// Why a node or a proxy has refused a whole batch.
 pub(super) enum Refusal {
     TooLarge,
@@ -41,7 +53,7 @@ pub(super) struct Batch {
     pub(super) encoding: Encoding,
     pub(super) body: Vec<u8>,
     /// `None` once the caller has its result.
-    pub(super) callers: Vec<Option<oneshot::Sender<Delivery>>>,
+    pub(super) callers: Vec<Option<Caller>>,
 }
 
 fn content_type(encoding: Encoding) -> &'static str {
@@ -59,7 +71,7 @@ impl Batch {
     pub(super) async fn send(mut self, node: &RemoteNode, path: &str, refused: impl Fn(Refusal)) {
         let Some(delivery) = self.exchange(node, path, refused).await else { return };
         for caller in self.callers.into_iter().flatten() {
-            let _ = caller.send(delivery.clone());
+            caller.deliver(delivery.clone());
         }
     }
 
@@ -125,7 +137,7 @@ impl Batch {
                     },
                     false => Delivery::Success { body, leader },
                 };
-                let _ = self.callers.get_mut(index)?.take()?.send(delivery);
+                self.callers.get_mut(index)?.take()?.deliver(delivery);
             }
         }
         timeout(END_TIMEOUT, response.frame()).await.ok().map(drop)
@@ -139,8 +151,8 @@ impl Batch {
                 return Poll::Ready(Some(output));
             }
             // `poll_closed` alone would use up tokio's budget before it reaches the last caller.
-            let mut waiting = self.callers.iter_mut().flatten().filter(|caller| !caller.is_closed());
-            if waiting.any(|it| it.poll_closed(task).is_pending()) {
+            let mut waiting = self.callers.iter_mut().flatten().filter(|caller| !caller.sender.is_closed());
+            if waiting.any(|it| it.sender.poll_closed(task).is_pending()) {
                 Poll::Pending
             } else {
                 Poll::Ready(None)

@@ -21,7 +21,7 @@ use tokio::{
 
 use super::{
     RemoteNode,
-    batch::{Batch, Delivery, Refusal, accepts_batches},
+    batch::{Batch, Caller, Delivery, Refusal, accepts_batches},
     support::Support,
 };
 
@@ -62,8 +62,7 @@ struct State {
 
 struct Queued {
     head: ItemHead,
-    body: Bytes,
-    caller: oneshot::Sender<Delivery>,
+    caller: Caller,
 }
 
 impl Batcher {
@@ -82,28 +81,28 @@ impl Batcher {
         Counted::new(&self.calls)
     }
 
-    /// Adds a counted call to the next batch. Returns `None` if the caller must send a single request.
+    /// Adds a counted call to the next batch. Returns the body if the caller must send a single request.
     pub(super) fn enqueue(
         self: &Arc<Self>,
         node: &RemoteNode,
         encoding: Encoding,
         head: ItemHead,
-        body: &Bytes,
-    ) -> Option<oneshot::Receiver<Delivery>> {
+        body: Bytes,
+    ) -> Result<oneshot::Receiver<(Delivery, Bytes)>, Bytes> {
         if !self.support.admits_call() || self.calls.load(Relaxed) == 1 {
-            return None;
+            return Err(body);
         }
-        let runtime = Handle::try_current().ok()?;
-        let (caller, delivery) = oneshot::channel();
-        let queued = Queued { head, body: body.clone(), caller };
+        let Ok(runtime) = Handle::try_current() else { return Err(body) };
+        let (sender, delivery) = oneshot::channel();
         let mut state = self.lock();
         if state.last_refused.is_some_and(|refused| refused.elapsed() >= PROBE_INTERVAL) {
             state.last_refused = Some(Instant::now());
             runtime.spawn(self.clone().probe(node.for_shard(None), encoding));
         }
         if state.last_refused.is_some() || body.len() >= state.batch_bytes / 4 {
-            return None;
+            return Err(body);
         }
+        let queued = Queued { head, caller: Caller { request: body, sender } };
         match state.queues.entry(runtime.id()) {
             Entry::Occupied(queue) => queue.into_mut().push(queued),
             Entry::Vacant(queue) => {
@@ -114,7 +113,7 @@ impl Batcher {
                 runtime.spawn(flush.run(Arc::new(node.for_shard(None)), encoding));
             }
         }
-        Some(delivery)
+        Ok(delivery)
     }
 
     async fn probe(self: Arc<Self>, node: RemoteNode, encoding: Encoding) {
@@ -156,18 +155,18 @@ impl Flush {
     async fn run(mut self, node: Arc<RemoteNode>, encoding: Encoding) {
         self.gather().await;
         if !self.batcher.support.is_announced().await {
-            return self.take().into_iter().for_each(|it| drop(it.caller.send(Delivery::SendAlone)));
+            return self.take().into_iter().for_each(|it| it.caller.deliver(Delivery::SendAlone));
         }
         let queue = self.take();
-        let bytes: usize = queue.iter().map(|it| HEAD_BYTES + it.body.len()).sum();
-        let mut queue = queue.into_iter().filter(|it| !it.caller.is_closed()).peekable();
+        let bytes: usize = queue.iter().map(|it| HEAD_BYTES + it.caller.request.len()).sum();
+        let mut queue = queue.into_iter().filter(|it| !it.caller.sender.is_closed()).peekable();
         let batcher = &self.batcher;
         let batch_bytes = batcher.lock().batch_bytes;
         while queue.peek().is_some() {
             let mut batch =
                 Batch { encoding, body: Vec::with_capacity(bytes.min(batch_bytes)), callers: Vec::new() };
-            for Queued { head, body, caller } in queue.by_ref().take(batcher.items_max) {
-                write_frame(&mut batch.body, &head, &body);
+            for Queued { head, caller } in queue.by_ref().take(batcher.items_max) {
+                write_frame(&mut batch.body, &head, &caller.request);
                 batch.callers.push(Some(caller));
                 if batch.body.len() >= batch_bytes {
                     break;
