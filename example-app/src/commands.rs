@@ -177,7 +177,7 @@ pub(crate) fn with_nodes(command: Command) -> Command {
                 .long("certs")
                 .value_name("FOLDER")
                 .value_parser(OsStringValueParser::new().map(PathBuf::from))
-                .help("Folder with your certificate, such as certs/client, if the nodes have certificates"),
+                .help("Directory with your certificate, such as certs/client, if the nodes use TLS"),
         )
         .arg(switch("json", "Print JSON"));
     compat::commands::with_client_aliases(command)

@@ -28,7 +28,7 @@ pub(crate) fn command() -> Command {
     let folder = Arg::new("folder").value_parser(path()).default_value("certs");
     parent("certs", "Create the certificates of a cluster").subcommand(
         Command::new("new")
-            .about("Write a folder with a certificate for each node, and for operators, clients and viewers")
+            .about("Write a directory with certificates for the nodes, operators, clients and viewers")
             .arg(cluster.required(true).help("Id of the cluster, as in the setting `cluster_id`"))
             .arg(node.help("Id of a node, and its IP address or host name. Repeat this for each node"))
             .arg(days.help("How long the certificates are valid. The cluster stops when they expire"))

@@ -190,7 +190,7 @@ fn connection_options() -> [Arg; 4] {
     );
     let certs = option("certs", CERTS_VARIABLE, "FOLDER")
         .value_parser(any_path())
-        .help("Folder with your certificate, such as certs/operator, if the nodes have certificates");
+        .help("Directory with your certificate, such as certs/operator, if the nodes have certificates");
     let token = option("token-file", TOKEN_VARIABLE, "FILE")
         .value_parser(any_path())
         .help("File with your token, if the nodes have tokens");

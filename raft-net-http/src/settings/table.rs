@@ -161,7 +161,7 @@ table! {
          requests are rejected with status 403. IP addresses and localhost always work.";
     optional("certs", "certs/node-1")
         => tls: load(values, name, |directory| Tls::load(directory, cluster_id, node_id)),
-        "Folder with the certificates of this node, from `raftctl certs new`. The node then encrypts all\n\
+        "Directory with the certificates of this node, from `raftctl certs new`. The node then encrypts all\n\
          connections, and accepts only nodes and clients with a certificate.";
     optional("tokens", "tokens") => tokens: load(values, name, Tokens::load),
         "File with a line from `raftctl token new` for each token. Callers with one of these tokens need no\n\
