@@ -31,7 +31,7 @@ need_crate() {
 }
 
 need_mdbook() {
-    need_crate mdbook 0.4.52 --no-default-features
+    need_conda_package mdbook 0.5.2
 }
 
 need_semver_checks() {
