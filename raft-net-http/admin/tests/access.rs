@@ -85,6 +85,11 @@ fn with_tls_the_certificate_decides_what_a_caller_may_do() {
     let operator = operator.with_certificates(&foreign.certificate("operator")).expect("the files exist");
     let error = operator.move_leader(None).expect_err("another authority has signed the certificate");
     assert!(matches!(error, ClientError::NoResponse { .. }), "nothing was sent: {error}");
+    let plain = Nodes::start(1, 0);
+    let operator = Operator::new([plain.address(1)], PATIENCE);
+    let operator = operator.with_certificates(&nodes.certificate("operator")).expect("the files exist");
+    let error = operator.cluster().expect_err("the node has no certificate");
+    assert!(error.to_string().contains("does not use TLS"), "{error}");
 
     let leader = nodes.leader();
     let moved = nodes.operator(leader % 3 + 1).move_leader(None).expect("an operator may choose the leader");

@@ -19,6 +19,8 @@ pub mod http;
 pub mod operator;
 #[cfg(feature = "http")]
 pub mod remote;
+#[cfg(feature = "tls")]
+mod tls_errors;
 
 #[cfg(feature = "http")]
 pub use http::{ClientError, HttpClient};

@@ -494,7 +494,7 @@ impl RemoteNode {
     /// Decides what an error proves.
     fn failure(&self, error: &legacy::Error) -> Failure {
         #[cfg(feature = "tls")]
-        if let Some(reason) = rejection(error) {
+        if let Some(reason) = crate::tls_errors::rejection(error) {
             // The node has closed the connection before it has read the request.
             let message = format!("{} rejects the certificate of this client: {reason}", self.address);
             return Failure::Answer(ApiError::new(ErrorKind::Unauthenticated, message));
@@ -608,25 +608,14 @@ fn failure_in(path: &str, status: StatusCode, body: &[u8]) -> Failure {
 }
 
 /// Returns the innermost cause of an error, for example "Connection refused".
-fn cause_of(error: &dyn Error) -> String {
+fn cause_of(error: &(dyn Error + 'static)) -> String {
+    #[cfg(feature = "tls")]
+    if crate::tls_errors::is_plain_text(error) {
+        return crate::tls_errors::NO_TLS.to_owned();
+    }
     let mut cause = error;
     while let Some(source) = cause.source() {
         cause = source;
     }
     cause.to_string()
-}
-
-/// Returns the reason if a node has rejected the certificate of this client.
-#[cfg(feature = "tls")]
-fn rejection(error: &(dyn Error + 'static)) -> Option<String> {
-    let mut next = Some(error);
-    while let Some(error) = next {
-        if let Some(rustls::Error::AlertReceived(alert)) = error.downcast_ref() {
-            return Some(format!("{alert:?}"));
-        }
-        // The source of an I/O error is not the error that it contains, but the source of that one.
-        let inner = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
-        next = inner.map(|inner| inner as &dyn Error).or_else(|| error.source());
-    }
-    None
 }

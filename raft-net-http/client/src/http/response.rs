@@ -87,6 +87,10 @@ pub(super) fn describe(error: &ureq::Error) -> String {
         ureq::Error::Protocol(_) => {
             "the answer is not HTTP; if the nodes have certificates, you need one, too".to_owned()
         }
+        #[cfg(feature = "tls")]
+        ureq::Error::Io(error) if crate::tls_errors::is_plain_text(error) => {
+            crate::tls_errors::NO_TLS.to_owned()
+        }
         // The error can quote the names in the server's certificate.
         error => printable(&error.to_string()),
     }

@@ -98,6 +98,9 @@ pub(crate) fn for_node(cause: Cause, node: NodeId, replacement: Replacement) -> 
             "If this lasts, look for `connection failed` in the logs. If a node has a new address, record it \
              with `raftctl member move`"
         }
+        Cause::CannotReplicate => {
+            "Keep the other nodes running. If this lasts, solve it, and any problem of the leader first"
+        }
         Cause::ApplyStalled => "Check what the state machine waits for, or restart the node",
         Cause::ReplicationStalled => "Check its log, its disk and its link to the leader",
         Cause::Disputed => {
