@@ -75,3 +75,26 @@ fn deliver_refuses_an_outbox_whose_keys_would_change() {
         start(runtime).await.1.deliver("mails", acknowledgement, async |_: FeedEvent<u8>| Ok(()));
     });
 }
+
+#[derive(Default)]
+struct Twins(Outbox<u8>, Outbox<u8>);
+
+impl StateMachine for Twins {
+    type Command = ();
+    type Output = ();
+    const OUTBOXES: &[NamedOutbox<Self>] = &[outbox!("a" => 0, plain_keys), outbox!("b" => 1, plain_keys)];
+
+    fn apply(&mut self, _: Position, (): ()) {}
+}
+
+#[test]
+#[should_panic(expected = "`a` and `b` would give their events the same keys")]
+fn only_one_outbox_can_have_plain_keys() {
+    simulate_on_one_machine(1, async |runtime| {
+        let twins = || Sessions::new(Twins::default());
+        let cluster = Cluster::start(runtime, 1, Config::default(), twins).await.unwrap();
+        for outbox in ["a", "b"] {
+            cluster.node(cluster.leader().await).deliver_outbox(outbox, async |_: FeedEvent<u8>| Ok(()));
+        }
+    });
+}

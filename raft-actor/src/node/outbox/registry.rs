@@ -92,6 +92,7 @@ impl Registry {
     fn claim(&self, delivery: &Delivery) -> Result<(), String> {
         let (mut content, name) = (self.lock(), delivery.name);
         let is_taken = content.declared.iter().any(|it| it.delivery == Some(name));
+        let plain = content.declared.iter().filter(|it| it.has_plain_keys).find_map(|it| it.delivery);
         let is_meant = |it: &&mut Declared| delivery.outbox.map_or(it.is_main, |name| it.name == Some(name));
         match &mut Vec::from_iter(content.declared.iter_mut().filter(is_meant))[..] {
             [] => Err(format!("the state has no outbox named `{name}`; list it in `OUTBOXES` or `TABLES`")),
@@ -106,6 +107,10 @@ impl Registry {
                 ))
             }
             [_] if is_taken => Err(format!("two outboxes have a delivery named `{name}`; rename one")),
+            [Declared { has_plain_keys: true, .. }] if let Some(other) = plain => Err(format!(
+                "the outboxes `{other}` and `{name}` would give their events the same keys; remove \
+                 `plain_keys` from the one that `deliver` has never served"
+            )),
             [outbox] => {
                 outbox.delivery = Some(name);
                 Ok(())
