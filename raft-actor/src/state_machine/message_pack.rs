@@ -10,6 +10,7 @@ mod fault;
 mod fields;
 mod fingerprint;
 mod items;
+mod losses;
 mod scratch;
 pub(super) mod snapshot;
 mod stream;

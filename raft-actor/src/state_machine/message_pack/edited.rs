@@ -9,6 +9,7 @@ use super::{
     encoder::Encoder,
     fields::check_complete,
     items::{are_equal, take_value},
+    losses::check_kept,
     read, round_trip,
     tokens::{Token, Tokens},
 };
@@ -38,12 +39,13 @@ pub fn recode<T: Serialize + DeserializeOwned>(bytes: &[u8], origin: Origin) -> 
     Ok(Encoder::new(DEPTH_MAX).encode(&value)?.bytes)
 }
 
-/// Fails for any field that `T` does not have. Text does not mark the keys of a flattened map.
+/// Fails for any field that `T` does not have or keep. Text does not mark the keys of a flattened map.
 pub fn decode_edited<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, Fault> {
     let (value, read) = read::<T>(bytes, DEPTH_MAX)?;
     if read.may_ignore {
         check_complete(read.bytes, &|encoder| encoder.encode(&value), round_trip::<T>, &|_, _| false)?;
     }
+    check_kept(read.bytes, &|encoder| encoder.encode(&value))?;
     Ok(value)
 }
 

@@ -96,6 +96,37 @@ impl<T: Serialize + serde::de::DeserializeOwned + Send + 'static> StateMachine f
     fn apply(&mut self, _: Position, (): ()) {}
 }
 
+/// A map that keeps a repeated key.
+#[derive(Default)]
+struct Twice;
+
+impl Serialize for Twice {
+    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_map([("a", 1), ("a", 2)])
+    }
+}
+
+impl<'de> Deserialize<'de> for Twice {
+    fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Twice, D::Error> {
+        BTreeMap::<String, u8>::deserialize(from).map(|_| Twice)
+    }
+}
+
+#[tokio::test]
+async fn an_import_refuses_an_edit_that_the_type_would_not_keep() {
+    type Row = (Twice, BTreeMap<String, u8>, f64, f32);
+    let folder = Folder::new();
+    let row: Row = (Twice, BTreeMap::from([("b".to_owned(), 1)]), f64::MAX, 0.5);
+    let empty = empty_backup(&folder).await;
+    empty().into_memory(folder.path("rows"), Any(vec![row])).unwrap();
+    let program = || Service::builder(Any::<Vec<Row>>::default());
+    let text = program().run(&["export", &folder.path("rows")]).unwrap();
+    let import = |from, to| folder.import(program(), text.replace(from, to), "edited");
+    assert_refused(import(r#""b":1"#, r#""b":1,"c":2,"b":3"#), &["line 3", "twice", "`[0][1].b`"]);
+    assert_refused(import("0.5", "1e300"), &["line 3", "too large", "`[0][3]`"]);
+    import("0.5", "3e38").unwrap();
+}
+
 /// Its snapshot has a field that serde skips.
 #[derive(Default, Serialize, Deserialize)]
 struct Hidden {
