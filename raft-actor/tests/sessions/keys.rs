@@ -1,7 +1,7 @@
 //! Idempotency keys: their lifetime, their outputs, and their form in the log.
 
 use std::{
-    collections::{BTreeSet, HashSet},
+    collections::{BTreeSet, HashMap, HashSet},
     time::Duration,
 };
 
@@ -15,7 +15,7 @@ use raft_actor::{
     state_machine::{Batch, BatchEntry, BatchSource, RecordChange, request_fingerprint},
 };
 use raft_actor_testkit::Cluster;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use crate::support::simulate_on_one_machine;
 
@@ -207,7 +207,7 @@ fn empty_fields_tell_requests_apart_only_within_a_build() {
 }
 
 #[test]
-fn across_builds_a_fingerprint_ignores_only_the_order_of_sets_and_empty_fields() {
+fn across_builds_a_fingerprint_ignores_only_empty_fields() {
     #[derive(Serialize)]
     struct Old {
         items: Vec<u8>,
@@ -235,7 +235,48 @@ fn across_builds_a_fingerprint_ignores_only_the_order_of_sets_and_empty_fields()
     let others = [old(vec![1, 2]), old(vec![2, 1]), old(vec![1, 2, 0]), new(vec![1, 2], Some(0))];
     assert_eq!(BTreeSet::from(others).len(), 4);
     let values = [0.into(), "".into(), false.into(), serde_json::json!([])].map(|value| Any { value });
-    assert_eq!(BTreeSet::from(values.map(|it| request_fingerprint(&it).unwrap() as u32)).len(), 4);
-    let set = || request_fingerprint(&HashSet::<u32>::from_iter(0..100)).unwrap();
-    assert_eq!(set(), set());
+    assert_eq!(BTreeSet::from(values.map(|it| request_fingerprint(&it).unwrap())).len(), 4);
+}
+
+#[test]
+fn a_retry_stays_one_if_a_release_wraps_the_type_of_a_field() {
+    #[derive(Serialize)]
+    struct Bid<P> {
+        price: P,
+    }
+    #[derive(Serialize)]
+    #[serde(untagged)]
+    enum Price {
+        Old(u64),
+    }
+    for price in [0, 5] {
+        let (old, new) = (Bid { price }, Bid { price: Price::Old(price) });
+        assert_eq!(request_fingerprint(&old).unwrap(), request_fingerprint(&new).unwrap(), "{price}");
+    }
+}
+
+#[test]
+fn a_fingerprint_ignores_the_order_of_sets_and_maps_but_not_that_of_lists() {
+    #[derive(Serialize)]
+    struct Order {
+        tags: HashSet<u8>,
+        #[serde(serialize_with = "as_pairs")]
+        pairs: HashMap<u8, u8>,
+        #[serde(serialize_with = "as_sums")]
+        sums: HashMap<u8, u8>,
+        rounds: Box<[BTreeSet<u8>]>,
+    }
+    fn as_pairs<S: Serializer>(map: &HashMap<u8, u8>, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_seq(map)
+    }
+    fn as_sums<S: Serializer>(map: &HashMap<u8, u8>, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_seq(map.iter().map(|(key, value)| key + value))
+    }
+    let order = |rounds: [u8; 2]| {
+        let map = || HashMap::from_iter((0..100).zip(0..));
+        let rounds = rounds.map(|it| BTreeSet::from([it])).into();
+        request_fingerprint(&Order { tags: (0..100).collect(), pairs: map(), sums: map(), rounds }).unwrap()
+    };
+    assert_eq!(order([1, 2]), order([1, 2]));
+    assert_ne!(order([1, 2]), order([2, 1]));
 }

@@ -18,22 +18,22 @@ pub(super) fn hash_of<T: Serialize + ?Sized>(value: &T) -> Result<u64, Error> {
     Hasher { depth: 0, is_request: false, omits_empty: false }.nested(value)
 }
 
-/// The order of a list counts, but not that of a set.
+/// The order of a list counts, but not that of a set or a map.
 pub(super) fn hash_of_request<T: Serialize + ?Sized>(value: &T, omits_empty: bool) -> Result<u64, Error> {
     Hasher { depth: 0, is_request: true, omits_empty }.nested(value)
 }
 
-/// Returns whether a field is `None`, or the empty value of a standard type. Another type can have several
-/// empty values that differ, as `serde_json::Value` has.
-fn is_empty(type_name: &str, hash: u64) -> bool {
-    let path = type_name.trim_start_matches('&').split('<').next().unwrap_or_default();
-    let is_standard = !path.contains("::")
-        || ["alloc::string::", "alloc::vec::", "alloc::collections::", "std::collections::"]
-            .iter()
-            .any(|module| path.starts_with(module));
-    let is_zero = [BOOL, FLOAT, SEQUENCE, MAP].iter().any(|seed| hash == mix(*seed, 0))
-        || [hash_of_integer(INTEGER, 0), hash_of_bytes(TEXT, &[])].contains(&hash);
-    hash == mix(NONE, 0) || is_standard && is_zero
+/// Returns whether a field is `None`, zero or empty. Its type does not count, because a release can change it.
+fn is_empty(hash: u64) -> bool {
+    [NONE, BOOL, FLOAT, SEQUENCE, MAP].iter().any(|seed| hash == mix(*seed, 0))
+        || [hash_of_integer(INTEGER, 0), hash_of_bytes(TEXT, &[])].contains(&hash)
+}
+
+/// Returns whether the items of an iterator come from a set or a map. serde presents them like those of a
+/// list, so only the module of the iterator tells, as in `std::collections::hash::set::Iter`.
+fn is_unordered(iterator: &str) -> bool {
+    let source = iterator.split('<').find(|it| !it.starts_with("core::iter::")).unwrap_or_default();
+    source.split([':', '_']).any(|word| word == "set" || word == "map")
 }
 
 /// Adds a word to a hash, with the finalizer of SplitMix64. The order of the arguments counts.
@@ -197,10 +197,9 @@ impl Serializer for Hasher {
         Ok(self.parts(SEQUENCE))
     }
 
-    /// Only its type tells a set from a list.
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, items: I) -> Result<u64, Error> {
-        let is_set = || type_name::<I>().split('<').next().is_some_and(|it| it.ends_with("Set"));
-        let mut parts = Parts { is_ordered: self.is_request && !is_set(), ..self.parts(SEQUENCE) };
+        let is_ordered = self.is_request && !is_unordered(type_name::<I::IntoIter>());
+        let mut parts = Parts { is_ordered, ..self.parts(SEQUENCE) };
         items.into_iter().try_for_each(|item| ser::SerializeSeq::serialize_element(&mut parts, &item))?;
         ser::SerializeSeq::end(parts)
     }
@@ -306,7 +305,7 @@ parts!(SerializeTupleStruct, SerializeTupleVariant => {
 parts!(SerializeStruct, SerializeStructVariant => {
     fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &'static str, value: &T) -> Result<(), Error> {
         let (name, value) = (hash_of(name)?, self.hasher.nested(value)?);
-        if !(self.hasher.omits_empty && is_empty(type_name::<T>(), value)) {
+        if !(self.hasher.omits_empty && is_empty(value)) {
             self.sum = self.sum.wrapping_add(mix(name, value));
         }
         Ok(())
