@@ -75,6 +75,17 @@ pub trait Connection<S: BatchStateMachine>: Send + Sync + 'static {
     /// Submits a command, and returns its output once it is committed and applied.
     async fn write(&self, command: SessionCommand<S::Command>) -> WriteAnswer<S>;
 
+    /// Called if the client has given up on a request to this node.
+    #[doc(hidden)]
+    fn note_timeout(&self) {}
+
+    /// Returns whether a call should begin with another connection, because this node has just failed. The
+    /// shards of a client share their nodes, so each would otherwise wait for its own timeout.
+    #[doc(hidden)]
+    fn is_avoided(&self) -> bool {
+        false
+    }
+
     /// Does the same as `write` with a timeout, after which the outcome is unknown. A connection that encodes
     /// the command needs no clone of it. The flag says that the write went to another node.
     /// This is public only for `raft-actor-client`.
@@ -403,6 +414,14 @@ impl<S: BatchStateMachine> Cluster<S> {
         }
     }
 
+    /// Returns the position of the connection for an attempt. A retry avoids none, because an avoided node
+    /// may have recovered, and be the only one that works.
+    fn select(&self, is_retry: bool) -> usize {
+        let preferred = self.preferred.load(Ordering::Relaxed);
+        let mut in_turn = (preferred..self.connections.len()).chain(0..preferred);
+        in_turn.find(|it| is_retry || !self.connections[*it].is_avoided()).unwrap_or(preferred)
+    }
+
     fn position_of(&self, node: Option<NodeId>) -> Option<usize> {
         node.and_then(|node| self.connections.iter().position(|to| to.node() == node))
     }
@@ -427,6 +446,7 @@ struct Attempts<'a> {
     deadline: Time,
     attempt_timeout: Duration,
     backoff: Backoff,
+    has_begun: bool,
     /// Whether an attempt may have been applied.
     unknown: bool,
     /// The error of the last attempt that was certainly not applied.
@@ -440,6 +460,7 @@ impl<'a> Attempts<'a> {
             deadline: runtime.now().after(config.deadline),
             attempt_timeout: config.attempt_timeout,
             backoff: Backoff::new(config.backoff_min, config.backoff_max),
+            has_begun: false,
             unknown: false,
             last: WriteError::NotLeader { leader: None },
         }
@@ -448,11 +469,11 @@ impl<'a> Attempts<'a> {
     /// Returns the position of the connection to try next, the connection, and the timeout of the attempt.
     /// Returns `None` after the deadline.
     fn next<'c, S: BatchStateMachine>(
-        &self,
+        &mut self,
         cluster: &'c Cluster<S>,
     ) -> Option<(usize, &'c dyn Connection<S>, Duration)> {
         let time_left = self.deadline.since(self.runtime.now());
-        let next = cluster.preferred.load(Ordering::Relaxed);
+        let next = cluster.select(std::mem::replace(&mut self.has_begun, true));
         let connection = cluster.connections.get(next).filter(|_| !time_left.is_zero())?;
         Some((next, &**connection, time_left.min(self.attempt_timeout)))
     }
@@ -471,6 +492,9 @@ impl<'a> Attempts<'a> {
             Some(reply) => reply.await,
             None => {
                 let reply = timeout(self.runtime, time, connection.write(command.clone())).await;
+                if reply.is_none() {
+                    connection.note_timeout();
+                }
                 // The node may have received the command, but no reply will come.
                 (reply.unwrap_or(Err(WriteError::Unknown)), false)
             }

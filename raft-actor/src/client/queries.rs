@@ -52,6 +52,9 @@ impl<S: Queries<Query: Clone>> Cluster<S> {
         let mut last = ReadError::TimedOut;
         while let Some((tried, connection, time)) = attempts.next(self) {
             let answer = timeout(runtime, time, connection.query(consistency, query.clone())).await;
+            if answer.is_none() {
+                connection.note_timeout();
+            }
             last = match answer.unwrap_or(Err(ReadError::TimedOut)) {
                 Ok(answer) => {
                     self.follow_leader(connection);

@@ -6,6 +6,7 @@
 //!
 //! Concurrent calls to a node share requests, also across shards.
 
+mod avoidance;
 mod batch;
 mod batcher;
 mod connection;
@@ -13,10 +14,9 @@ mod leader;
 mod support;
 
 use std::{
-    collections::BTreeMap,
     error::Error,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -48,7 +48,13 @@ use raft_actor::{
 use raft_actor_protocol::batch::{QUERIES_MAX, WRITES_MAX};
 use serde::{Serialize, de::DeserializeOwned};
 
-use self::{batch::Delivery, batcher::Batcher, connection::RemoteConnection, leader::LeaderSearch};
+use self::{
+    avoidance::{Avoidance, Cause},
+    batch::Delivery,
+    batcher::Batcher,
+    connection::RemoteConnection,
+    leader::LeaderSearch,
+};
 #[cfg(feature = "tls")]
 use crate::certificates::{ClientCertificates, CredentialError, at};
 use crate::{
@@ -65,9 +71,6 @@ use crate::{
 /// The timeout for opening a connection. It is shorter than that of an attempt, so that the client knows that
 /// the node has not received the request.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// If a leader refuses a connection or lets a write time out, other nodes forward the requests for this long.
-const AVOID_LEADER_FOR: Duration = Duration::from_secs(10);
 
 /// Opens a session on the cluster whose nodes have these addresses (`host:port`, with or without `http://`).
 /// One node that runs is enough. The nodes must mount `raft_net_http::Api`.
@@ -140,7 +143,11 @@ pub async fn connect_sharded<S: Sharded>(
             config.attempt_timeout,
             node.read(SHARD_COUNT_PATH, node.headers(), Body::new(Encoding::Postcard, &())),
         );
-        last = match count.await.unwrap_or(Err(ReadError::TimedOut)) {
+        let count = count.await.unwrap_or_else(|| {
+            node.avoidance.begin(Cause::Silent);
+            Err(ReadError::TimedOut)
+        });
+        last = match count {
             Ok(shards) => return Ok(ShardClient::new(runtime, shards, connect, config)),
             Err(error) => error,
         };
@@ -245,13 +252,12 @@ impl ConnectOptions {
             http,
             headers: self.headers,
             cluster: OnceLock::new(),
-            unreachable: Mutex::default(),
             forwarded_to: AtomicU64::new(0),
         });
         let connect = |address: String| {
-            let (node, leader) = (Arc::default(), AtomicU64::new(0));
+            let (node, avoidance, leader) = (Arc::default(), Arc::default(), AtomicU64::new(0));
             let batchers = [Batcher::new(WRITE_PATH, WRITES_MAX), Batcher::new(QUERY_PATH, QUERIES_MAX)];
-            RemoteNode { address, node, shard: None, leader, batchers, shared: shared.clone() }
+            RemoteNode { address, node, avoidance, shard: None, leader, batchers, shared: shared.clone() }
         };
         let connections = endpoints(addresses).into_iter().map(connect).collect();
         (Arc::new(TokioRuntime::current()), connections, self.config)
@@ -281,20 +287,8 @@ struct Shared {
     headers: Headers,
     /// The first cluster that has named itself. All later requests must reach it.
     cluster: OnceLock<ClusterId>,
-    /// When the last attempt to connect to each node has failed, or the last write has timed out.
-    unreachable: Mutex<BTreeMap<u64, Instant>>,
     /// The leader that a follower has named, or 0 once the [`LeaderSearch`] knows of it.
     forwarded_to: AtomicU64,
-}
-
-impl Shared {
-    fn avoids(&self, leader: u64) -> bool {
-        self.unreachable().get(&leader).is_some_and(|failed| failed.elapsed() <= AVOID_LEADER_FOR)
-    }
-
-    fn unreachable(&self) -> MutexGuard<'_, BTreeMap<u64, Instant>> {
-        self.unreachable.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// A node in another process.
@@ -302,6 +296,7 @@ struct RemoteNode {
     address: String,
     /// The id of the node, or 0 until it has answered.
     node: Arc<AtomicU64>,
+    avoidance: Arc<Avoidance>,
     shard: Option<ShardId>,
     /// The leader of the shard in the last answer, or 0.
     leader: AtomicU64,
@@ -355,6 +350,7 @@ impl RemoteNode {
         RemoteNode {
             address,
             node,
+            avoidance: self.avoidance.clone(),
             shard,
             leader: AtomicU64::new(0),
             batchers: self.batchers.clone(),
@@ -463,6 +459,7 @@ impl RemoteNode {
         let answer = answer.map_err(|error| self.failure(&error))?;
         // The ids of another cluster mean other nodes.
         if answer.status() != StatusCode::MISDIRECTED_REQUEST {
+            self.avoidance.note_response();
             self.remember_node(answer.headers());
         }
         Ok(answer)
@@ -502,16 +499,12 @@ impl RemoteNode {
         let cause = error.source().and_then(|cause| cause.downcast_ref::<hyper::Error>());
         match cause {
             _ if error.is_connect() => {
-                self.avoid();
+                self.avoidance.begin(Cause::Silent);
                 Failure::NotSent(format!("{}: {}", self.address, cause_of(error)))
             }
             Some(cause) if cause.is_parse() => Failure::NoHttp,
             _ => Failure::Broken,
         }
-    }
-
-    fn avoid(&self) {
-        self.shared.unreachable().insert(self.node.load(Ordering::Relaxed), Instant::now());
     }
 
     /// Remembers which node has this address, so that the client finds the leader.

@@ -2,9 +2,15 @@
 
 use std::{error::Error, process::ExitCode};
 
+use actix_web::{HttpResponse, web};
 use raft_actor::{Node, runtime::BoxFuture, state_machine::Witness};
 use raft_actor_admin::Admin;
-use raft_net_http::{Endpoint, Settings, cannot_start, run};
+use raft_actor_client::{
+    ApiError,
+    error::ErrorKind,
+    requests::{QUERY_PATH, SESSION_PATH, WRITE_PATH},
+};
+use raft_net_http::{Endpoint, Settings, api::Failure, cannot_start, run};
 
 use crate::{logging, storage};
 
@@ -34,7 +40,17 @@ async fn serve(settings: &Settings) -> ExitCode {
     let endpoint = Endpoint::new(settings.cluster_id, settings.node_id, node.inbox()).with_sharding(false);
     let admin: Admin = Admin::new(&node, &endpoint).with_guard(settings.admin_guard());
     admin.report_startup_repairs(repair);
-    run(&node, &endpoint, settings, move |app| admin.routes()(app)).await
+    run(&node, &endpoint, settings, move |app| {
+        app.configure(admin.routes()).route(WRITE_PATH, web::to(refuse));
+        app.route(QUERY_PATH, web::to(refuse)).route(SESSION_PATH, web::to(refuse));
+    })
+    .await
+}
+
+/// Makes a client try its next address. It would take a 404 for a mistake, and give up.
+async fn refuse() -> Result<HttpResponse, Failure> {
+    let message = "this node is a witness: it votes, but serves no clients; use another node";
+    Err(Failure(ApiError::new(ErrorKind::Unavailable, message)))
 }
 
 async fn start(settings: &Settings) -> Result<Node<Witness>, Box<dyn Error>> {

@@ -12,16 +12,17 @@ use raft_service::{
         Operator,
         error::{ApiError, ErrorKind},
     },
+    serve_witness,
     testing::Cluster,
 };
 use tokio::{
-    io::copy_bidirectional,
+    io::{AsyncReadExt, copy_bidirectional},
     net::{TcpListener, TcpStream},
     sync::watch,
     time::timeout,
 };
 
-use crate::support::{Counters, TIMEOUT, add, eventually, patient};
+use crate::support::{self, Counters, Single, TIMEOUT, add, eventually, exchange, patient, settings};
 
 struct Site {
     cluster: Cluster<Service<Counters>>,
@@ -195,4 +196,55 @@ async fn a_sharded_client_never_uses_the_address_of_another_cluster() {
         refusals += u32::from(result.is_err_and(|it| it.to_string().contains("belongs to cluster 2")));
     }
     assert!(refusals > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_shards_of_a_client_share_their_knowledge_of_a_frozen_node() {
+    let cluster = Cluster::start(async move |settings| {
+        let builder = ShardedService::<Counters>::builder().shards(128).initial_groups(1);
+        let raft = builder.settings(patient(settings)).start().await?;
+        tokio::spawn(raft.clone().serve(|_| ()));
+        Ok(raft)
+    });
+    let (frozen, queries) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::<AtomicU64>::default());
+    let addresses = [cluster.addresses(), vec![frozen.local_addr().unwrap().to_string()]].concat();
+    let counted = queries.clone();
+    tokio::spawn(async move {
+        let (mut held, mut head) = (Vec::new(), [0; 64]);
+        while let Ok((mut stream, _)) = frozen.accept().await {
+            let length = stream.read(&mut head).await.unwrap_or(0);
+            counted.fetch_add(head[..length].starts_with(b"POST /raft/v1/query").into(), Relaxed);
+            held.push(stream);
+        }
+    });
+    let config = ClientConfig::default().with_deadline(TIMEOUT);
+    let ready = connect_sharded::<Counters>(cluster.addresses(), config.clone()).await.unwrap();
+    let client = connect_sharded::<Counters>(addresses, config).await.unwrap();
+    for client in [ready, client] {
+        for key in 0..200 {
+            assert_eq!(client.query(key.to_string()).await.unwrap(), None);
+        }
+    }
+    // About 25 of these shards begin with the frozen node.
+    assert!((1..12).contains(&queries.load(Relaxed)), "{queries:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_passes_over_the_address_of_a_witness() {
+    let directory = tempfile::tempdir().unwrap();
+    let (witness, voter) = (crate::ports::reserve().to_string(), crate::ports::reserve().to_string());
+    let members = format!("1={witness},2={voter}");
+    let flags = [("address", &*witness), ("members", &members), ("witness", "true"), ("witnesses", "1")];
+    let of_witness = settings(directory.path(), &flags);
+    tokio::spawn(async move { serve_witness(&of_witness).await });
+    let node = Single::start(&[("node_id", "2"), ("address", &voter), flags[1], flags[3]]).await;
+    tokio::spawn(node.raft.clone().with_queries().serve(|_| ()));
+    for path in ["session", "write", "query"] {
+        let response = exchange(support::connect(&witness), &format!("POST /raft/v1/{path}"), &[], "");
+        assert_eq!((response.status, &response.json()["done"]), (503, &"no".into()), "{response:?}");
+    }
+    let config = ClientConfig::default().with_deadline(TIMEOUT);
+    let client: Client<Counters> = connect([witness, voter], config).await.unwrap();
+    assert_eq!(client.write(add("a", 1)).await.unwrap(), 1);
+    assert_eq!(client.query("a".to_owned()).await.unwrap(), Some(1));
 }

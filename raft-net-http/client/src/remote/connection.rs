@@ -16,7 +16,9 @@ use raft_actor::{
 use tokio::time::timeout;
 
 use super::{
-    Body, Failure, RemoteNode, decode,
+    Body, Failure, RemoteNode,
+    avoidance::Cause,
+    decode,
     leader::{LeaderSearch, SILENCE},
     write_failure,
 };
@@ -60,7 +62,7 @@ impl RemoteConnection {
             }
             time_left = time_left.saturating_sub(SILENCE);
             if time_left.is_zero() {
-                node.avoid();
+                node.avoidance.begin(Cause::HoldsWrites);
                 break Err(Failure::Broken);
             }
             if node.shard.is_none() && self.search.is_replaced(position, route) {
@@ -120,7 +122,15 @@ impl<S: BatchStateMachine> Connection<S> for RemoteConnection {
     fn leader(&self) -> Option<NodeId> {
         let leader = Some(self.node.leader.load(Relaxed)).filter(|leader| *leader != 0)?;
         self.search.identify(leader);
-        (!self.node.shared.avoids(leader)).then_some(NodeId(leader))
+        Some(NodeId(leader))
+    }
+
+    fn note_timeout(&self) {
+        self.node.avoidance.begin(Cause::Silent);
+    }
+
+    fn is_avoided(&self) -> bool {
+        self.node.avoidance.is_active()
     }
 
     async fn write(&self, command: SessionCommand<S::Command>) -> WriteAnswer<S> {

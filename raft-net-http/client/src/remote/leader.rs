@@ -119,9 +119,8 @@ impl LeaderSearch {
             let Ok(Some(is_leader)) = timeout(PROBE_TIMEOUT, is_leader(node)).await else { return };
             let mut state = search.lock();
             state.probes[position].iter_mut().for_each(|probe| probe.has_response = true);
-            let leader = node.node.load(Relaxed);
-            if is_leader && !node.shared.avoids(leader) {
-                state.route = Route { leader, position: Some(position) };
+            if is_leader && !node.avoidance.is_active() {
+                state.route = Route { leader: node.node.load(Relaxed), position: Some(position) };
             }
         });
     }
