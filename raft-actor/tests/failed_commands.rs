@@ -50,6 +50,22 @@ fn a_panic_fails_its_command_in_every_form_and_a_fixed_build_replays_to_the_same
 }
 
 #[test]
+fn the_text_of_a_panic_reaches_the_alarm_but_no_backup() {
+    for has_databases in [false, true] {
+        simulate(1, async |simulator| {
+            let mut site = Site::new(&simulator, 3);
+            site.has_databases = has_databases;
+            site.start_all(FRAGILE).await;
+            assert!(is_skipped(&site.write(1, Command::Poison(1)).await));
+            assert!(site.status(1).await.recent_apply_failure.unwrap().contains("poison"));
+            let (backup, mut bytes) = (site.node(1).backup(Consistency::Linearizable).await, Vec::new());
+            backup.unwrap().write_to(raft_actor::ClusterId(1), &mut bytes).unwrap();
+            assert!(!String::from_utf8_lossy(&bytes).contains("poison"));
+        });
+    }
+}
+
+#[test]
 fn repeats_are_refused_for_a_minute_without_another_panic_and_also_by_a_fixed_build() {
     simulate(1, async |simulator| {
         let mut site = Site::running(&simulator, FRAGILE).await;

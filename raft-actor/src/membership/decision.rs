@@ -30,7 +30,7 @@ pub struct ApplyFailure {
     /// The fingerprint of the application's command. `None` if the cause is not that command, so a skip
     /// would not help.
     pub(crate) command: Option<u64>,
-    /// One short line.
+    /// One short line. It is empty in a [`Decision`].
     pub(crate) reason: String,
 }
 
@@ -80,6 +80,8 @@ impl Decision {
             let failed = (failure.entry.index, failure.time);
             repeats.push(Repeats { command, failed, skipped: (at, time) });
         }
+        // A panic can quote a user's data. No erasure would reach it in the later snapshots and backups.
+        let failure = ApplyFailure { reason: String::new(), ..failure };
         Decision { at, verdict, failure, repeats }
     }
 

@@ -19,7 +19,7 @@ use crate::{
 /// The applier reads the clock about once per this number of entries.
 pub(super) const CLOCK_EVERY: usize = 16;
 
-/// The maximum length of the reason for a failure. Every later membership repeats it.
+/// The maximum length of the reason for a failure. Reports to the leader and the status repeat it.
 const REASON_CHARS_MAX: usize = 200;
 
 /// Committed entries.

@@ -40,9 +40,9 @@ impl Consensus {
 
     pub(super) fn skip_command(&mut self, decided_at: LogIndex) {
         let Some(decision) = self.raft.decision_at(decided_at) else { return };
-        let ApplyFailure { entry, reason, .. } = &decision.failure;
+        let ApplyFailure { entry, .. } = &decision.failure;
         let (node, index) = (self.raft.id(), entry.index);
-        tracing::warn!(target: LOG_TARGET, %node, "skipping the command at index {index} ({reason})");
+        tracing::warn!(target: LOG_TARGET, %node, "skipping the command at index {index}, on which the application has failed");
         if let Some(last) = self.last_failure.as_mut().filter(|last| last.failure.entry == *entry) {
             last.is_skipped = true;
         }
@@ -72,6 +72,7 @@ impl Consensus {
 
     fn describe_halt(&self, ApplyFailure { entry, command, reason, .. }: &ApplyFailure) -> String {
         let (node, index) = (self.raft.id(), entry.index);
+        let reason = if reason.is_empty() { "the log of a member has the cause" } else { reason };
         if command.is_none() {
             return format!(
                 "node {node} cannot apply the entry at index {index}, because `fire` or other code outside \

@@ -23,7 +23,7 @@ pub(super) fn hash_of_request<T: Serialize + ?Sized>(value: &T, omits_empty: boo
     Hasher { depth: 0, is_request: true, omits_empty }.nested(value)
 }
 
-/// Returns whether a field is `None`, zero or empty. Its type does not count, because a release can change it.
+/// Returns whether a field is `None`, zero or empty. Its type does not count, because that can change.
 fn is_empty(hash: u64) -> bool {
     [NONE, BOOL, FLOAT, SEQUENCE, MAP].iter().any(|seed| hash == mix(*seed, 0))
         || [hash_of_integer(INTEGER, 0), hash_of_bytes(TEXT, &[])].contains(&hash)
