@@ -45,6 +45,12 @@ impl Endpoint {
 }
 
 impl Resources {
+    /// Returns the data directory, if it is known. This is public only for the admin routes.
+    #[doc(hidden)]
+    pub fn data(&self) -> Option<&Path> {
+        self.data.get().map(PathBuf::as_path)
+    }
+
     /// Measures the resources. This blocks while the file system does not respond.
     pub fn measure(&self) -> ResourceLevels {
         let expiry = self.tls.get().map(Tls::expiry);

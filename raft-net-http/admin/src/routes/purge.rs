@@ -2,6 +2,8 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fs,
+    path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
@@ -22,6 +24,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// How long a purge waits for groups that are starting, or being deleted.
 const SETTLING_CHECKS_MAX: u32 = 5;
+
+/// The deepest file is `groupN/raft/log/NAME`.
+const DEPTH_MAX: u32 = 4;
 
 /// One node works after the other, because each pauses.
 pub(crate) async fn purge(mut target: Target) -> Answer<Purged> {
@@ -87,7 +92,7 @@ pub(crate) async fn purge_own(process: &Process) -> Result<(), ApiError> {
     // The node can't delete such a replica itself: its group may count on its vote again at any moment.
     let left = BTreeSet::from_iter(others.into_iter().chain(other_groups(process, &nodes).await?));
     if left.is_empty() {
-        return Ok(());
+        return check_nothing_is_aside(process).await;
     }
     let problem = format!(
         "it has files of groups that it does not run; if the next purge says so too, and `raftctl shard \
@@ -105,4 +110,34 @@ async fn other_groups(
     let Some(groups) = process.groups() else { return Ok(Vec::new()) };
     let stored = groups.stored_groups().await.map_err(|reason| ApiError::new(ErrorKind::Conflict, reason))?;
     Ok(stored.iter().filter(|group| !nodes.contains_key(group)).map(|it| format!("group{it}")).collect())
+}
+
+/// A repair keeps the old files, because they can be the only copy of lost entries. So only an operator
+/// deletes them.
+async fn check_nothing_is_aside(process: &Process) -> Result<(), ApiError> {
+    let Some(data) = process.resources.data().map(Path::to_owned) else { return Ok(()) };
+    let found = web::block(move || put_aside(&data, DEPTH_MAX)).await;
+    let found = found.map_err(|error| ApiError::new(ErrorKind::Unavailable, error.to_string()))?;
+    let Some(first) = found.first() else { return Ok(()) };
+    let problem = format!(
+        "a repair has put files aside, such as {}; delete each `*.damaged-*` and `*.set-aside-*` in its data \
+         directory",
+        first.display()
+    );
+    Err(ApiError::new(ErrorKind::Conflict, problem))
+}
+
+/// Follows symbolic links, because each of the node's directories can be one. It skips directories that it
+/// can't read, such as `lost+found`, in which the node has no files either.
+fn put_aside(directory: &Path, depth: u32) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if name.contains(".damaged-") || name.contains(".set-aside-") {
+            found.push(entry.path());
+        } else if depth > 1 && !name.starts_with('.') {
+            found.extend(put_aside(&entry.path(), depth - 1));
+        }
+    }
+    found
 }

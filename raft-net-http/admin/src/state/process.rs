@@ -16,7 +16,7 @@ use raft_actor::{
     types::{ClusterId, GroupId, NodeId},
 };
 use raft_actor_protocol::{ApiError, NodeStatus, error::ErrorKind, events::ChangeEvent};
-use raft_net_http::{Endpoint, Nodes};
+use raft_net_http::{Endpoint, Nodes, Resources};
 use tokio::time::sleep;
 
 use super::{alarms::Alarms, clock::now, history::History, local::LocalNode};
@@ -29,6 +29,7 @@ pub(crate) struct Process {
     pub(crate) purging: tokio::sync::Mutex<()>,
     pub(crate) cluster_id: ClusterId,
     pub(crate) alarms: Alarms,
+    pub(crate) resources: Resources,
     histories: Mutex<BTreeMap<GroupId, Arc<History>>>,
     startup_repairs: Arc<History>,
     recording: Once,
@@ -43,6 +44,7 @@ impl Process {
             purging: Default::default(),
             cluster_id,
             alarms,
+            resources: endpoint.resources(),
             histories: Mutex::default(),
             startup_repairs: Arc::default(),
             recording: Once::new(),
