@@ -69,7 +69,10 @@ fn run_command(command: &str, flags: &ArgMatches, out: &mut dyn Write) -> Result
         "health" => status::check(
             &operator,
             flags.get_one("wait").copied(),
-            flags.get_flag("ignore-warnings"),
+            status::Demands {
+                ignores_warnings: flags.get_flag("ignore-warnings"),
+                needs_all_members: flags.get_flag("all-members"),
+            },
             json,
             out,
         ),
@@ -139,6 +142,7 @@ pub fn command_line() -> Command {
             Command::new("health")
                 .about("Check that every group is writable with all its voters, and there is no alarm")
                 .arg(switch("ignore-warnings", "Succeed despite warnings, such as an expiring certificate"))
+                .arg(switch("all-members", "Also fail if a learner or a spare is down, or has a problem"))
                 .arg(wait.help("Wait up to this long until the cluster is healthy, for example 60s or 5m")),
         )
         .subcommand(member_command())

@@ -165,19 +165,33 @@ fn note(cluster: &Cluster, node: NodeId) -> Option<String> {
     Some(if has_name { note } else { format!("node {node}: {note}") })
 }
 
+/// What `health` demands.
+#[derive(Clone, Copy)]
+pub(crate) struct Demands {
+    pub(crate) ignores_warnings: bool,
+    /// Whether the problem of a learner counts. A voter that has lent its vote to a spare is one.
+    pub(crate) needs_all_members: bool,
+}
+
+impl Demands {
+    fn are_met(self, Judged { health, .. }: &Judged) -> bool {
+        let is_healthy = if self.ignores_warnings { health.is_working } else { health.is_healthy };
+        is_healthy && (!self.needs_all_members || health.groups.is_empty())
+    }
+}
+
 /// Prints the state of the cluster and its problems. Returns an error if the cluster is not healthy.
 pub(crate) fn check(
     operator: &Operator,
     wait: Option<Duration>,
-    ignores_warnings: bool,
+    demands: Demands,
     json: bool,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     let start = Instant::now();
     loop {
         let cluster = Judged::of(operator);
-        let passes = |it: &Judged| if ignores_warnings { it.health.is_working } else { it.health.is_healthy };
-        let is_healthy = cluster.as_ref().is_ok_and(passes);
+        let is_healthy = cluster.as_ref().is_ok_and(|it| demands.are_met(it));
         if is_healthy || wait.is_none_or(|wait| start.elapsed() >= wait) {
             let cluster = cluster.or_else(|error| Judged::without_group(operator, error))?;
             let printed = match json {

@@ -82,3 +82,15 @@ fn a_group_without_a_live_member_is_not_healthy() {
     let json: Value = serde_json::from_slice(&out).unwrap();
     assert_eq!((failure.exit_code(), &json["is_healthy"]), (10, &json!(false)));
 }
+
+#[test]
+fn only_all_members_waits_for_a_node_without_a_vote() {
+    for mut nodes in [Nodes::start(3, 0), Nodes::start_groups(3, 0, &[&[1, 2, 3], &[1, 2, 3]])] {
+        run(&nodes.address(1), &["health", "--wait", "60s"]).unwrap();
+        run(&nodes.address(1), &["member", "demote", "3"]).unwrap();
+        run(&nodes.address(1), &["health", "--all-members", "--wait", "60s"]).unwrap();
+        nodes.stop(3);
+        assert_eq!(exit_code(&nodes.address(1), "health --wait 60s"), 0);
+        assert_eq!(exit_code(&nodes.address(1), "health --all-members"), 10);
+    }
+}

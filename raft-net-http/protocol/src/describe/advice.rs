@@ -63,7 +63,8 @@ pub(crate) enum Replacement {
 /// For a node that no quorum needs, such as a voter that a spare has replaced.
 pub(crate) fn for_learner(cause: Cause, node: NodeId, replacement: Replacement, is_sharded: bool) -> String {
     if cause != Cause::Silent {
-        return for_node(cause, node, replacement);
+        // Without the flag, the check ignores a learner.
+        return for_node(cause, node, replacement).replace("health --wait", "health --all-members --wait");
     }
     let command: &str = if is_sharded { "shard drain" } else { "member remove" };
     format!(
