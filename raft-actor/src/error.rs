@@ -255,12 +255,12 @@ pub enum SessionError {
     /// What to do: Wait until earlier writes are complete, then retry.
     #[error("too many writes of this session are in flight; wait until earlier ones are done")]
     TooFarAhead,
-    /// An earlier attempt applied the write. Its output has exceeded a memory limit, or cannot be encoded or
-    /// decoded. The node logs such an error.
+    /// An earlier attempt applied the write. Its output has exceeded a memory limit, was erased, or cannot be
+    /// encoded or decoded. The node logs such an error.
     /// What to do: Do not repeat the write. If you need its result, read the state.
     #[error(
-        "the write was applied, but its output is gone; it has exceeded a memory limit, unless the log of \
-         the node says that it cannot be encoded or decoded"
+        "the write was applied, but its output is gone; it has exceeded a memory limit or was erased, unless \
+         the log of the node says that it cannot be encoded or decoded"
     )]
     AnswerGone,
     /// No session was opened: the maximum number of sessions is reached, and all of them are in use.
@@ -296,12 +296,12 @@ pub enum ClientError {
     /// What to do: Before you repeat the write, read the state to find out whether it was applied.
     #[error("outcome unknown: the write may have been applied, or may still be applied later")]
     Unknown,
-    /// The write was applied, but its output has exceeded a memory limit, or cannot be encoded or decoded.
-    /// The node logs such an error.
+    /// The write was applied, but its output has exceeded a memory limit, was erased, or cannot be encoded or
+    /// decoded. The node logs such an error.
     /// What to do: Do not repeat the write. If you need its result, read the state.
     #[error(
-        "the write was applied, but its output is gone; it has exceeded a memory limit, unless the log of \
-         the node says that it cannot be encoded or decoded"
+        "the write was applied, but its output is gone; it has exceeded a memory limit or was erased, unless \
+         the log of the node says that it cannot be encoded or decoded"
     )]
     AnswerGone,
     /// The cluster rejected the write, because it no longer knows whether an earlier attempt was applied.

@@ -229,7 +229,10 @@ impl Survey {
         (was_member && !members.is_empty() && !self.health.is_writable()).then(|| Summary {
             headline: format!("Node {asked} was removed from the cluster."),
             meaning: "The members reject it, so it does not know their state.".to_owned(),
-            advice: format!("Stop it, and ask a member: {}.", members.join(", ")),
+            advice: format!(
+                "Stop it, and ask a member: {}. With `peer_address`, use its port for clients instead.",
+                members.join(", ")
+            ),
         })
     }
 }

@@ -142,6 +142,9 @@ impl Replay<'_> {
         }
         self.check_start(replayer, &stored, newest.as_ref(), start).await?;
         let hint = match start.index > log.purged().index && self.form != Form::Shards {
+            true if log.purged().index.0 == 0 && self.options.from.is_some() => {
+                "; to begin earlier, omit --from".to_owned()
+            }
             true => {
                 format!("; to begin earlier, pass a backup from entry {} on with --from", log.purged().index)
             }
