@@ -42,7 +42,7 @@ impl Consensus {
         let Some(decision) = self.raft.decision_at(decided_at) else { return };
         let ApplyFailure { entry, .. } = &decision.failure;
         let (node, index) = (self.raft.id(), entry.index);
-        tracing::warn!(target: LOG_TARGET, %node, "skipping the command at index {index}, on which the application has failed");
+        tracing::warn!(target: LOG_TARGET, %node, "skipping the failed command at index {index}");
         if let Some(last) = self.last_failure.as_mut().filter(|last| last.failure.entry == *entry) {
             last.is_skipped = true;
         }

@@ -280,6 +280,12 @@ async fn erase_in<S: Send + 'static, M: Auction>(builder: fn() -> ServiceBuilder
     let folder = Folder::new();
     assert!(!has_name(&fs::read(folder.save(raft, "backup").await).unwrap()));
 
+    let aside = directories.lock().unwrap().first().unwrap().join("raft/log/1-1.seg.damaged-1");
+    fs::write(&aside, NAME).unwrap();
+    let failed = Operator::new([cluster.address(1)], TIMEOUT).purge().unwrap().failed;
+    assert_eq!(failed.values().filter(|it| it.contains(aside.to_str().unwrap())).count(), 1, "{failed:?}");
+    fs::remove_file(aside).unwrap();
+
     (1..=3).for_each(|node| cluster.restart(node));
     let raft = cluster.node(cluster.leader().await);
     assert_eq!(
@@ -287,12 +293,6 @@ async fn erase_in<S: Send + 'static, M: Auction>(builder: fn() -> ServiceBuilder
         SessionOutput::Refused(SessionError::AnswerGone)
     );
     assert_eq!(write_as(raft, 2, bid("vase", "c", 3)).await, SessionOutput::Output(Some("b".to_owned())));
-
-    let aside = directories.lock().unwrap().first().unwrap().join("raft/log/1-1.seg.damaged-1");
-    fs::write(&aside, NAME).unwrap();
-    let failed = Operator::new([cluster.address(1)], TIMEOUT).purge().unwrap().failed;
-    assert_eq!(failed.values().filter(|it| it.contains(aside.to_str().unwrap())).count(), 1, "{failed:?}");
-    fs::remove_file(aside).unwrap();
 
     cluster.kill(3);
     cluster.leader().await;
