@@ -409,7 +409,8 @@ impl<S: BatchStateMachine> Cluster<S> {
 
     /// Prefers the leader that a successful reply has named, if there is a connection to it.
     fn follow_leader(&self, replied: &dyn Connection<S>) {
-        if let Some(leader) = self.position_of(replied.leader()) {
+        let leader = self.position_of(replied.leader());
+        if let Some(leader) = leader.filter(|it| !self.connections[*it].is_avoided()) {
             self.preferred.store(leader, Ordering::Relaxed);
         }
     }
@@ -419,7 +420,13 @@ impl<S: BatchStateMachine> Cluster<S> {
     fn select(&self, is_retry: bool) -> usize {
         let preferred = self.preferred.load(Ordering::Relaxed);
         let mut in_turn = (preferred..self.connections.len()).chain(0..preferred);
-        in_turn.find(|it| is_retry || !self.connections[*it].is_avoided()).unwrap_or(preferred)
+        let selected =
+            in_turn.find(|it| is_retry || !self.connections[*it].is_avoided()).unwrap_or(preferred);
+        if selected != preferred {
+            // If the attempt fails, the retry must continue from here.
+            self.preferred.store(selected, Ordering::Relaxed);
+        }
+        selected
     }
 
     fn position_of(&self, node: Option<NodeId>) -> Option<usize> {

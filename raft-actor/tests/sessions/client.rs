@@ -432,3 +432,49 @@ fn a_write_is_not_unknown_because_its_new_session_is() {
         assert_eq!(client.write(71).await, Ok(1));
     });
 }
+
+#[test]
+fn a_client_stays_away_from_an_avoided_leader_unless_no_other_node_works() {
+    /// Node 1 leads and is avoided. Only the node in `working` accepts writes.
+    struct Scripted {
+        id: u64,
+        working: Arc<AtomicU64>,
+        tried: std::sync::mpsc::Sender<u64>,
+    }
+
+    #[async_trait]
+    impl Connection<Journal> for Scripted {
+        fn node(&self) -> NodeId {
+            NodeId(self.id)
+        }
+
+        fn leader(&self) -> Option<NodeId> {
+            Some(NodeId(1))
+        }
+
+        fn is_avoided(&self) -> bool {
+            self.id == 1
+        }
+
+        async fn write(&self, command: SessionCommand<u64>) -> WriteAnswer<Journal> {
+            self.tried.send(self.id).unwrap();
+            match command {
+                _ if self.id != self.working.load(Ordering::Relaxed) => Err(WriteError::Overloaded),
+                SessionCommand::Open(_) => Ok(SessionOutput::Opened(raft_actor::sessions::SessionId(1))),
+                _ => Ok(SessionOutput::Output(Default::default())),
+            }
+        }
+    }
+
+    simulate_on_one_machine(5, async |runtime| {
+        let (working, (tried, attempts)) = (Arc::new(AtomicU64::new(3)), std::sync::mpsc::channel());
+        let connect = |id| Arc::new(Scripted { id, working: working.clone(), tried: tried.clone() }) as _;
+        let connections: Vec<Arc<dyn Connection<Journal>>> = (1..=3).map(connect).collect();
+        let client = Client::open_with(runtime.clone(), connections, ClientConfig::default()).await.unwrap();
+        client.write(1).await.unwrap();
+        assert_eq!(Vec::from_iter(attempts.try_iter()), [2, 3, 3]);
+        working.store(1, Ordering::Relaxed);
+        client.write(2).await.unwrap();
+        assert_eq!(Vec::from_iter(attempts.try_iter()), [3, 1]);
+    });
+}

@@ -12,7 +12,8 @@ const AVOID_FOR: Duration = Duration::from_secs(10);
 pub(super) enum Cause {
     /// It has refused a connection, or has not responded. Its next response ends this.
     Silent,
-    /// A write has timed out. The address may respond to other requests, and still hold each write.
+    /// A write has timed out. The address may respond to other requests, and still hold each write. So only a
+    /// successful write ends this.
     HoldsWrites,
 }
 
@@ -30,6 +31,10 @@ impl Avoidance {
 
     pub(super) fn note_response(&self) {
         self.lock().take_if(|(cause, since)| *cause == Cause::Silent || !is_recent(*since));
+    }
+
+    pub(super) fn note_write(&self) {
+        *self.lock() = None;
     }
 
     pub(super) fn is_active(&self) -> bool {
@@ -56,7 +61,10 @@ mod tests {
             causes.iter().for_each(|cause| avoidance.begin(*cause));
             let before = avoidance.is_active();
             avoidance.note_response();
-            (before, avoidance.is_active())
+            let after = avoidance.is_active();
+            avoidance.note_write();
+            assert!(!avoidance.is_active());
+            (before, after)
         };
         assert_eq!(after(&[]), (false, false));
         assert_eq!(after(&[Cause::Silent]), (true, false));

@@ -79,6 +79,9 @@ impl RemoteConnection {
             })) if position != self.position => Err(WriteError::Unreachable { reason: message }),
             output => output.map(SessionOutput::Output).or_else(write_failure),
         };
+        if answer.is_ok() {
+            node.avoidance.note_write();
+        }
         match answer {
             Ok(_) | Err(WriteError::Rejected { .. }) => self.search.follow_hint(),
             Err(_) => self.search.forget(position),
