@@ -279,4 +279,12 @@ fn a_fingerprint_ignores_the_order_of_sets_and_maps_but_not_that_of_lists() {
     };
     assert_eq!(order([1, 2]), order([1, 2]));
     assert_ne!(order([1, 2]), order([2, 1]));
+
+    struct Steps([u8; 2]);
+    impl Serialize for Steps {
+        fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+            to.collect_seq(std::collections::BTreeMap::from_iter((0..).zip(self.0)).values())
+        }
+    }
+    assert_ne!(request_fingerprint(&Steps([1, 2])).unwrap(), request_fingerprint(&Steps([2, 1])).unwrap());
 }

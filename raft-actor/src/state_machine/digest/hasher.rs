@@ -18,7 +18,7 @@ pub(super) fn hash_of<T: Serialize + ?Sized>(value: &T) -> Result<u64, Error> {
     Hasher { depth: 0, is_request: false, omits_empty: false }.nested(value)
 }
 
-/// The order of a list counts, but not that of a set or a map.
+/// The order of a list counts, but not that of a set or a hash map.
 pub(super) fn hash_of_request<T: Serialize + ?Sized>(value: &T, omits_empty: bool) -> Result<u64, Error> {
     Hasher { depth: 0, is_request: true, omits_empty }.nested(value)
 }
@@ -29,11 +29,13 @@ fn is_empty(hash: u64) -> bool {
         || [hash_of_integer(INTEGER, 0), hash_of_bytes(TEXT, &[])].contains(&hash)
 }
 
-/// Returns whether the items of an iterator come from a set or a map. serde presents them like those of a
-/// list, so only the module of the iterator tells, as in `std::collections::hash::set::Iter`.
+/// Returns whether the items of an iterator come from a set or a hash map. serde presents them like those
+/// of a list, so only the module of the iterator tells, as in `std::collections::hash::set::Iter`.
 fn is_unordered(iterator: &str) -> bool {
     let source = iterator.split('<').find(|it| !it.starts_with("core::iter::")).unwrap_or_default();
-    source.split([':', '_']).any(|word| word == "set" || word == "map")
+    let is_in = |module: &str| source.split("::").any(|it| it.trim_start_matches("hash_") == module);
+    // The keys of a `BTreeMap` can order a list of its values.
+    is_in("set") || is_in("map") && !is_in("btree")
 }
 
 /// Adds a word to a hash, with the finalizer of SplitMix64. The order of the arguments counts.

@@ -21,18 +21,17 @@ pub(super) fn check_kept(input: &[u8], value: Value<'_>) -> Result<(), Fault> {
     let encoded = value(Encoder::new(DEPTH_MAX))?.bytes;
     let kept = Risks::of(&encoded)?;
     let fail = |lost: Part<'_>, problem| Err(Fault::at(input, input.len() - lost.left, problem));
-    if let Some(key) = first_lost(&given.repeated_keys, &kept.repeated_keys) {
+    // The encoder may spell a key differently, so only the counts tell whether one is lost.
+    if kept.repeated_keys.len() < given.repeated_keys.len()
+        && let Some(key) = first_lost(&given.repeated_keys, &kept.repeated_keys)
+    {
         return fail(key, "this key is there twice");
     }
     let number = first_lost(&given.large_numbers, &kept.large_numbers);
     number.map_or(Ok(()), |number| fail(number, "the number is too large for its type"))
 }
 
-/// The encoder may spell a part differently, so only the counts decide whether one is lost.
 fn first_lost<'a>(given: &[Part<'a>], kept: &[Part<'_>]) -> Option<Part<'a>> {
-    if kept.len() >= given.len() {
-        return None;
-    }
     let mut counts: HashMap<&[u8], usize> = HashMap::new();
     kept.iter().for_each(|part| *counts.entry(part.bytes).or_default() += 1);
     given.iter().copied().find(|part| match counts.get_mut(part.bytes) {

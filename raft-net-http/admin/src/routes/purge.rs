@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
-    path::{Path, PathBuf},
+    path::{self, Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
@@ -116,15 +116,24 @@ async fn other_groups(
 /// deletes them.
 async fn check_nothing_is_aside(process: &Process) -> Result<(), ApiError> {
     let Some(data) = process.resources.data().map(Path::to_owned) else { return Ok(()) };
-    let found = web::block(move || put_aside(&data, DEPTH_MAX)).await;
+    let found = web::block(move || [put_aside(&data, DEPTH_MAX), set_aside_beside(&data)].concat()).await;
     let found = found.map_err(|error| ApiError::new(ErrorKind::Unavailable, error.to_string()))?;
     let Some(first) = found.first() else { return Ok(()) };
     let problem = format!(
-        "a repair has put files aside, such as {}; delete each `*.damaged-*` and `*.set-aside-*` in its data \
-         directory",
+        "a repair has put files aside, such as {}; once the node votes again, delete each `*.damaged-*` and \
+         `*.set-aside-*` of its data directory",
         first.display()
     );
     Err(ApiError::new(ErrorKind::Conflict, problem))
+}
+
+/// Returns the earlier data directories that `raft-storage set-aside` has renamed.
+fn set_aside_beside(data: &Path) -> Vec<PathBuf> {
+    let data = path::absolute(data).unwrap_or_default();
+    let (Some(parent), Some(name)) = (data.parent(), data.file_name()) else { return Vec::new() };
+    let prefix = format!("{}.set-aside-", name.display());
+    let entries = fs::read_dir(parent).into_iter().flatten().flatten();
+    entries.filter(|it| it.file_name().to_string_lossy().starts_with(&prefix)).map(|it| it.path()).collect()
 }
 
 /// Follows symbolic links, because each of the node's directories can be one. It skips directories that it

@@ -280,11 +280,14 @@ async fn erase_in<S: Send + 'static, M: Auction>(builder: fn() -> ServiceBuilder
     let folder = Folder::new();
     assert!(!has_name(&fs::read(folder.save(raft, "backup").await).unwrap()));
 
-    let aside = directories.lock().unwrap().first().unwrap().join("raft/log/1-1.seg.damaged-1");
-    fs::write(&aside, NAME).unwrap();
-    let failed = Operator::new([cluster.address(1)], TIMEOUT).purge().unwrap().failed;
-    assert_eq!(failed.values().filter(|it| it.contains(aside.to_str().unwrap())).count(), 1, "{failed:?}");
-    fs::remove_file(aside).unwrap();
+    let data = directories.lock().unwrap().first().unwrap().clone();
+    for aside in [data.join("raft/log/1-1.seg.damaged-1"), data.with_added_extension("set-aside-1")] {
+        fs::write(&aside, NAME).unwrap();
+        let failed = Operator::new([cluster.address(1)], TIMEOUT).purge().unwrap().failed;
+        let naming = failed.values().filter(|it| it.contains(aside.to_str().unwrap()));
+        assert_eq!(naming.count(), 1, "{failed:?}");
+        fs::remove_file(aside).unwrap();
+    }
 
     (1..=3).for_each(|node| cluster.restart(node));
     let raft = cluster.node(cluster.leader().await);
