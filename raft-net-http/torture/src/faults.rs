@@ -238,9 +238,9 @@ impl Torture {
 
     fn flip_bit(&mut self, node: usize) -> Result {
         let data = self.cluster.processes.data(node);
-        // A node repairs itself only once a day. A store has further records of that.
-        let records = [".self-repair", "raft/.self-repair", "store/state.redb.damaged-1"];
-        records.iter().map(|it| data.join(it)).filter(|it| it.exists()).try_for_each(fs::remove_file)?;
+        // A node repairs itself only once a day, and the files of several repairs would fill its small disk.
+        let is_of_repair = |name: &str| name == ".self-repair" || name.contains(".damaged-");
+        files(&data, is_of_repair).iter().try_for_each(fs::remove_file)?;
         // The node can delete a file at any time.
         self.wait("a file to damage", |it| {
             let path = it.random.choice(data_files(&data)).ok_or("there is none")?;
@@ -331,11 +331,13 @@ fn next(node: usize) -> usize {
 }
 
 fn data_files(path: &Path) -> Vec<PathBuf> {
+    files(path, |name| [".seg", ".snap", ".redb"].iter().any(|it| name.ends_with(it)))
+}
+
+fn files(path: &Path, selects: fn(&str) -> bool) -> Vec<PathBuf> {
     match fs::read_dir(path) {
-        Ok(entries) => entries.flatten().flat_map(|entry| data_files(&entry.path())).collect(),
-        Err(_) if path.extension().is_some_and(|it| it == "seg" || it == "snap" || it == "redb") => {
-            vec![path.to_owned()]
-        }
+        Ok(entries) => entries.flatten().flat_map(|entry| files(&entry.path(), selects)).collect(),
+        Err(_) if path.file_name().is_some_and(|it| selects(&it.to_string_lossy())) => vec![path.to_owned()],
         Err(_) => Vec::new(),
     }
 }

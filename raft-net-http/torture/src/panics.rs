@@ -15,7 +15,9 @@ use crate::{
 
 impl Torture {
     pub(crate) fn panic_and_upgrade(&mut self) -> Result {
-        let before = self.panics_by_group();
+        // Only one node lacks the data groups, but after a takeover that can be any node.
+        let node = if self.wait("availability: the members", |it| it.is_idle(1))? { 2 } else { 1 };
+        let before = self.panics_by_group(node);
         for (earlier, key) in KEYS[..3].iter().enumerate() {
             let poison = Command::Poison { key: (*key).to_owned(), build: self.cluster.build };
             self.expect_refusal(&poison)?;
@@ -23,14 +25,14 @@ impl Torture {
             self.wait("panics: the recovery", |it| it.is_writable())?;
             self.expect_refusal(&poison)?;
             // A shard may have moved meanwhile, and its new group knows nothing of the command.
-            let after = self.panics_by_group();
+            let after = self.panics_by_group(node);
             if after.iter().zip(&before).any(|(after, before)| *after > before + earlier + 1) {
                 return Err("panics: a repeated command has caused another one".into());
             }
             self.pause(Duration::from_secs(10))?;
         }
-        if self.panics_by_group() == before {
-            return Err("panics: node 1 has logged none".into());
+        if self.panics_by_group(node) == before {
+            return Err(format!("panics: node {node} has logged none").into());
         }
         let health = self.cluster.health(1)?;
         if !health.problems.iter().any(|it| it.name == "apply_failed" && it.message.contains(PLANTED_BUG)) {
@@ -46,8 +48,8 @@ impl Torture {
         self.compare_replicas()
     }
 
-    fn panics_by_group(&self) -> Vec<usize> {
-        let log = self.cluster.processes.log(1);
+    fn panics_by_group(&self, node: usize) -> Vec<usize> {
+        let log = self.cluster.processes.log(node);
         let panics = Vec::from_iter(log.lines().filter(|it| it.contains("cannot apply the command")));
         let count = |group: u32| panics.iter().filter(|it| it.contains(&format!("{{id={group}}}"))).count();
         match self.cluster.form {
