@@ -230,7 +230,7 @@ impl Survey {
             headline: format!("Node {asked} was removed from the cluster."),
             meaning: "The members reject it, so it does not know their state.".to_owned(),
             advice: format!(
-                "Stop it, and ask a member: {}. With `peer_address`, use its port for clients instead.",
+                "Stop it, and ask a member, on its port for clients if it has a `peer_address`: {}.",
                 members.join(", ")
             ),
         })
