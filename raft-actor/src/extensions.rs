@@ -21,6 +21,7 @@ pub(crate) mod tag {
     pub(crate) const APPLY_REPORT: u32 = 10;
     pub(crate) const STOPPING: u32 = 12;
     pub(crate) const ABSENT: u32 = 14;
+    pub(crate) const STUCK: u32 = 16;
 }
 
 /// A value that [`Extensions`] can hold.

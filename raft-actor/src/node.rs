@@ -4,7 +4,7 @@
 //! [`Node`], which is the handle for everything else.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     marker::PhantomData,
     sync::{Arc, atomic::AtomicU64},
@@ -547,6 +547,11 @@ impl<S: BatchStateMachine> Node<S> {
     /// Tells the leader of group 0 that this node can't stop until these nodes have successors.
     pub(crate) fn report_absent(&self, nodes: BTreeSet<NodeId>) {
         self.0.consensus.send(Input::Absent { nodes }.into());
+    }
+
+    /// Tells the leader of group 0 which nodes are stuck in a data group.
+    pub(crate) fn report_stuck(&self, nodes: BTreeMap<NodeId, GroupId>) {
+        self.0.consensus.send(Input::Stuck { nodes }.into());
     }
 
     /// Lets the leader of a data group take the next step to replace `old` with `new`.

@@ -164,6 +164,9 @@ pub struct Status {
     /// The nodes without data groups to which this leader of group 0 would give those of a dead node.
     #[serde(default)]
     pub vacant_nodes: BTreeSet<NodeId>,
+    /// The peers that this leader has left behind for `voter_timeout`.
+    #[serde(skip)]
+    pub(crate) stuck_peers: BTreeSet<NodeId>,
     /// How many voters the group should have, or 0 if the release does not report it.
     ///
     /// This is the number from [`MembershipChange::want_voters`](crate::MembershipChange::want_voters), or

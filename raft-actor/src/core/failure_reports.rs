@@ -62,7 +62,7 @@ impl Progress {
 impl Raft {
     /// Returns whether the core handles this message.
     pub(crate) fn handles(extensions: &Extensions) -> bool {
-        [tag::APPLY_INQUIRY, tag::APPLY_REPORT, tag::STOPPING, tag::ABSENT]
+        [tag::APPLY_INQUIRY, tag::APPLY_REPORT, tag::STOPPING, tag::ABSENT, tag::STUCK]
             .iter()
             .any(|tag| extensions.contains(*tag))
     }

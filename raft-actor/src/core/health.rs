@@ -28,6 +28,8 @@ pub(super) struct Activity {
     stops_at: Option<(Time, Time)>,
     /// When a node has last reported that it can't stop without the peer.
     missed_at: Option<Time>,
+    /// The part of the peer's silence during which a quorum has made progress, and when that was measured.
+    left_behind: (Duration, Time),
 }
 
 impl Raft {
@@ -38,6 +40,32 @@ impl Raft {
         if let Some(leadership) = self.leadership_mut() {
             leadership.peers = peers;
         }
+        if self.config.voters > 0 && !self.is_main_group() {
+            self.watch_stragglers();
+        }
+    }
+
+    /// A fault that stops the whole group is no reason to replace the member that recovers last.
+    fn watch_stragglers(&mut self) {
+        let (members, now) = (self.membership(), self.now);
+        let advances = members.has_quorum(|node| self.makes_progress(node));
+        let silences = Vec::from_iter(members.nodes().map(|node| (node, self.silence_of(node))));
+        for (node, silence) in silences {
+            if let Some(peer) = self.leadership_mut().and_then(|leadership| leadership.peers.get_mut(&node)) {
+                let (before, measured_at) = peer.activity.left_behind;
+                let added = if advances { now.since(measured_at) } else { Duration::ZERO };
+                peer.activity.left_behind = (before.saturating_add(added).min(silence), now);
+            }
+        }
+    }
+
+    /// Returns the members that have made no progress for `voter_timeout`, while this data group has.
+    pub(super) fn stuck_peers(&self) -> BTreeSet<NodeId> {
+        let peers = self.leadership().into_iter().flat_map(|leadership| &leadership.peers);
+        let is_stuck = |peer: &Progress| {
+            self.config.voters > 0 && peer.activity.left_behind.0 >= self.config.voter_timeout
+        };
+        peers.filter(|(_, peer)| is_stuck(peer)).map(|(node, _)| *node).collect()
     }
 
     fn activity_of(&self, peer: &Progress) -> Activity {

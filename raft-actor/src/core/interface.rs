@@ -12,7 +12,7 @@ use crate::{
     entry::{Entries, LogWrite, SnapshotMeta},
     membership::{ChangeError, MembershipChange, TransferError, decision::ApplyFailure},
     message::{IdentityMismatch, Message, ReadId},
-    types::{ClusterTime, LogId, LogIndex, NodeId, Role, SenderIdentity, Term, Time},
+    types::{ClusterTime, GroupId, LogId, LogIndex, NodeId, Role, SenderIdentity, Term, Time},
 };
 
 /// An event that the caller passes to [`Raft::step`](crate::core::Raft::step).
@@ -222,6 +222,9 @@ pub enum Input {
     /// This node can't stop until these nodes have successors. Repeat this while it waits.
     #[doc(hidden)]
     Absent { nodes: BTreeSet<NodeId> },
+    /// These nodes have made no progress in a data group for `voter_timeout`. Repeat this while it is true.
+    #[doc(hidden)]
+    Stuck { nodes: BTreeMap<NodeId, GroupId> },
     /// The node `new` succeeds `old` in this data group. Repeat this until `old` has left.
     #[doc(hidden)]
     TakeOver { old: NodeId, new: NodeId, address: String },

@@ -14,7 +14,11 @@
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
-use super::{stand_ins::Stopping, state::Raft, successors::Absent};
+use super::{
+    stand_ins::Stopping,
+    state::Raft,
+    successors::{Absent, Stuck},
+};
 use crate::{
     extensions::Extensions,
     membership::{Membership, MembershipChange},
@@ -33,6 +37,9 @@ impl Raft {
         }
         if let Some(Absent(nodes)) = extensions.get() {
             self.peers_are_missed(&nodes);
+        }
+        if let Some(Stuck(nodes)) = extensions.get() {
+            self.nodes_are_stuck(nodes);
         }
     }
 

@@ -86,6 +86,8 @@ pub struct Raft {
     pub(super) stopping_since: Option<Time>,
     /// In group 0, the members of the data groups. Empty without shards, and until the node has the map.
     pub(super) data_nodes: BTreeSet<NodeId>,
+    /// In group 0, the last report about each member that is stuck in a data group.
+    pub(super) stuck_nodes: BTreeMap<NodeId, (GroupId, Time)>,
     pub(super) failures: Failures,
     pub(super) deciding: Deciding,
     pub(super) releases: KnownReleases,
@@ -419,6 +421,7 @@ impl Raft {
             has_lost_state: false,
             stopping_since: None,
             data_nodes: BTreeSet::new(),
+            stuck_nodes: BTreeMap::new(),
             failures,
             deciding: Deciding::default(),
             releases: KnownReleases::default(),
@@ -579,6 +582,7 @@ impl Raft {
             is_drill: self.config.drill,
             spares: self.spares().into_iter().collect(),
             vacant_nodes: self.vacant_nodes().into_iter().collect(),
+            stuck_peers: self.stuck_peers(),
             wanted_voters: self.wanted_voters(),
             role: self.role(),
             term: self.term(),

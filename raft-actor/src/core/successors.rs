@@ -6,8 +6,15 @@
 //!
 //! A node is gone after `voter_timeout`, even if it has stopped cleanly, because a restart must copy nothing.
 //! It is gone at once if another node is about to stop, and a group would then lose its quorum.
+//!
+//! Group 0 is small and mostly idle, so a node can work there while it has no space or memory for its data.
+//! So the node is also gone if the leader of a data group reports it as *stuck* for the same time.
 
-use std::{cmp::Reverse, collections::BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -16,8 +23,11 @@ use crate::{
     extensions::{Extensions, Tagged, tag},
     membership::MembershipChange,
     message::Message,
-    types::NodeId,
+    types::{GroupId, NodeId},
 };
+
+/// A node repeats its report of stuck nodes several times in this time.
+const REPORT_TIME: Duration = Duration::from_secs(1);
 
 /// The sender can't stop until these nodes are replaced.
 #[derive(Serialize, Deserialize)]
@@ -27,15 +37,56 @@ impl Tagged for Absent {
     const TAG: u32 = tag::ABSENT;
 }
 
+/// Nodes that are stuck in a data group that the sender leads, each with such a group.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Stuck(pub(super) BTreeMap<NodeId, GroupId>);
+
+impl Tagged for Stuck {
+    const TAG: u32 = tag::STUCK;
+}
+
 // Group 0.
 impl Raft {
     pub(super) fn report_absent(&mut self, nodes: BTreeSet<NodeId>) {
+        self.tell_leader(&Absent(nodes));
+    }
+
+    pub(super) fn report_stuck(&mut self, nodes: BTreeMap<NodeId, GroupId>) {
+        self.tell_leader(&Stuck(nodes));
+    }
+
+    fn tell_leader(&mut self, report: &impl Tagged) {
+        let extensions = Extensions::of(report);
         match self.leader.filter(|leader| *leader != self.id) {
-            Some(to) => {
-                let message = Message::Extension(Extensions::of(&Absent(nodes)));
-                self.effects.push(Effect::Send { to, message });
+            Some(to) => self.effects.push(Effect::Send { to, message: Message::Extension(extensions) }),
+            None => self.receive_about_spares(self.id, &extensions),
+        }
+    }
+
+    pub(super) fn nodes_are_stuck(&mut self, nodes: BTreeMap<NodeId, GroupId>) {
+        self.stuck_nodes.extend(nodes.into_iter().map(|(node, group)| (node, (group, self.now))));
+        self.stuck_nodes.retain(|node, _| self.data_nodes.contains(node));
+    }
+
+    /// Returns a data group in which a node is stuck now.
+    fn stuck_in(&self, node: NodeId) -> Option<GroupId> {
+        let (group, reported_at) = self.stuck_nodes.get(&node)?;
+        let lifetime = REPORT_TIME.saturating_add(self.config.election_timeout_max);
+        (self.now.since(*reported_at) < lifetime).then_some(*group)
+    }
+
+    fn can_take_data(&self, node: NodeId) -> bool {
+        self.works(node) && self.stuck_in(node).is_none()
+    }
+
+    fn describe_absence(&self, node: NodeId) -> String {
+        match self.stuck_in(node) {
+            _ if self.is_dead(node) => self.describe_silence(node),
+            Some(group) => {
+                let seconds = self.config.voter_timeout.as_secs();
+                format!("it has made no progress in group {group} for {seconds} s")
             }
-            None => self.peers_are_missed(&nodes),
+            None => "it is away, and another node wants to stop".to_owned(),
         }
     }
 
@@ -46,7 +97,7 @@ impl Raft {
             !self.data_nodes.contains(node)
                 && !members.plan().successors.values().any(|successor| successor == node)
                 && members.priority(*node) > 0
-                && self.works(*node)
+                && self.can_take_data(*node)
                 && !self.has_stopped(*node)
         };
         let has_data: bool = self.uses_spares() && self.leadership().is_some() && !self.data_nodes.is_empty();
@@ -62,10 +113,11 @@ impl Raft {
         let mut successors = members.plan().successors.clone();
         let has_data = |node: NodeId| self.data_nodes.contains(&node);
         let is_away = |node: NodeId| self.is_dead(node) || self.is_missed(node);
-        let is_gone = |node: &NodeId| has_data(*node) && !successors.contains_key(node) && is_away(*node);
+        let fails = |node: NodeId| is_away(node) || self.stuck_in(node).is_some();
+        let is_gone = |node: &NodeId| has_data(*node) && !successors.contains_key(node) && fails(*node);
         // If a successor is gone, its predecessor may have returned, and can take the groups back.
         let choose = |old: NodeId| {
-            let predecessor = successors.iter().find(|(node, it)| **it == old && self.works(**node));
+            let predecessor = successors.iter().find(|(node, it)| **it == old && self.can_take_data(**node));
             Some((old, predecessor.map(|(node, _)| *node).or_else(|| self.vacant_nodes().first().copied())?))
         };
         let is_over =
@@ -74,11 +126,10 @@ impl Raft {
             successors.remove(&new);
             successors.values_mut().filter(|it| **it == old).for_each(|it| *it = new);
             successors.insert(old, new);
-            let cause = match self.is_dead(old) {
-                true => self.describe_silence(old),
-                false => "it is away, and another node wants to stop".to_owned(),
-            };
-            format!("gives the data groups of node {old} to node {new}, because {cause}")
+            format!(
+                "gives the data groups of node {old} to node {new}, because {}",
+                self.describe_absence(old)
+            )
         } else if let Some((&old, &new)) =
             successors.iter().find(is_over).filter(|_| !self.data_nodes.is_empty())
         {

@@ -66,9 +66,10 @@ pub(super) async fn follow_map(router: Arc<Router>, extension: Arc<ShardExtensio
     }
 }
 
-/// Reports the leaders of the local groups to the router, and changes of their members to the map.
+/// Reports the leaders of the local groups to the router, and their changed or stuck members to group 0.
 pub(super) async fn report_members(router: Arc<Router>) {
     let mut unchecked: Vec<GroupId> = Vec::new();
+    let mut stuck: BTreeMap<GroupId, BTreeSet<NodeId>> = BTreeMap::new();
     loop {
         let node = router.map_node.status().await;
         if (HardState { term: node.term, voted_for: node.voted_for, fence: node.fence }).is_retired() {
@@ -79,9 +80,11 @@ pub(super) async fn report_members(router: Arc<Router>) {
         router.drop_unused_copies();
         if unchecked.is_empty() {
             unchecked.extend(router.routes().replicas.keys());
+            stuck.retain(|group, _| unchecked.binary_search(group).is_ok());
         }
         let mut changes: Vec<MapCommand> = Vec::new();
         for group in unchecked.drain(..unchecked.len().min(CHECKED_MAX)) {
+            stuck.remove(&group);
             let replica: Option<Replica> = router.routes().replicas.get(&group).cloned();
             let Some(replica) = replica.filter(|replica| !replica.has_stopped()) else { continue };
             let status = replica.status().await;
@@ -93,6 +96,13 @@ pub(super) async fn report_members(router: Arc<Router>) {
             if is_committed && router.map.get().groups.get(&group).is_some_and(is_new) {
                 changes.push(MapCommand::Members { group, members, index });
             }
+            if !status.stuck_peers.is_empty() {
+                stuck.insert(group, status.stuck_peers);
+            }
+        }
+        if !stuck.is_empty() {
+            let nodes = stuck.iter().flat_map(|(group, nodes)| nodes.iter().map(|node| (*node, *group)));
+            router.map_node.report_stuck(nodes.collect());
         }
         // If a write fails, the next check of its group repeats it.
         let map_node: &Node<MapMachine> = &router.map_node;

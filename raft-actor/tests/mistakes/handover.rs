@@ -39,7 +39,7 @@ impl Site {
     }
 
     /// Returns the members of each data group.
-    async fn data(&self) -> Vec<Vec<u64>> {
+    pub(super) async fn data(&self) -> Vec<Vec<u64>> {
         let groups = self.health().await.groups.into_values().skip(1);
         groups.map(|group| group.members.nodes().map(|node| node.0).collect()).collect()
     }

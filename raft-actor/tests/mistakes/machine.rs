@@ -83,6 +83,8 @@ pub(super) struct Machine {
     pub(super) network: Network,
     pub(super) listeners: Listeners,
     pub(super) volume: Arc<Mutex<Volume>>,
+    /// The groups whose files can't be opened.
+    pub(super) unusable: Arc<Mutex<Vec<GroupId>>>,
     pub(super) address: String,
     pub(super) members: BTreeMap<NodeId, String>,
     /// The addresses that this machine can't reach.
@@ -248,6 +250,9 @@ impl Transport for Machine {
 
 impl GroupStorage for Machine {
     fn open(&self, group: GroupId) -> Result<Storages, StorageError> {
+        if self.unusable.lock().unwrap().contains(&group) {
+            return Err(StorageError::Waiting("the volume is missing".to_owned()));
+        }
         let (log, snapshots) = self.directory(group);
         Ok(Storages { log: Box::new(log), snapshots: Box::new(snapshots) })
     }

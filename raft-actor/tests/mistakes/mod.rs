@@ -11,3 +11,4 @@ mod random;
 mod self_repair;
 mod site;
 mod spares;
+mod stuck_replicas;

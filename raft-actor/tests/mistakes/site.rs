@@ -62,6 +62,7 @@ impl Site {
             network: network.clone(),
             listeners: listeners.clone(),
             volume: Arc::default(),
+            unusable: Arc::default(),
             address: format!("host{id}"),
             members: BTreeMap::new(),
             blocked: Vec::new(),

@@ -1,0 +1,106 @@
+//! A node works in group 0, but not in a data group.
+
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use raft_actor::{GroupId, NodeId, events::EventKind};
+
+use super::site::{Site, sharded};
+
+const ALL: [u64; 3] = [1, 2, 3];
+const MAIN: GroupId = GroupId(0);
+
+impl Site {
+    async fn restart_without(&self, id: u64, groups: &[u32]) {
+        *self.machine(id).unusable.lock().unwrap() = groups.iter().copied().map(GroupId).collect();
+        self.start(&[id]).await;
+    }
+
+    async fn successors(&self) -> Vec<(u64, u64)> {
+        self.health().await.groups[&MAIN].successors.iter().map(|(old, new)| (old.0, new.0)).collect()
+    }
+}
+
+#[test]
+fn a_node_that_fails_only_in_a_data_group_gets_a_successor() {
+    // The stuck node may lead group 0, and so decide about itself.
+    for leader in [1, 3] {
+        sharded(&ALL, async |site| {
+            site.want_voters(3).await;
+            site.ask_to_join(4, 1).await.unwrap();
+            site.restart_without(3, &[2]).await;
+            site.sleep(3000).await;
+            site.move_leader_to(leader).await;
+            let mut events = site.call(leader, async |it| it.replicas()[&MAIN].events(1000)).await.unwrap();
+            site.sleep(12_000).await;
+            assert_eq!((site.data().await, site.successors().await), (vec![ALL.to_vec(); 2], vec![]));
+            site.await_data_on([1, 2, 4]).await;
+            site.assert_serve(&[1, 2, 3, 4]).await;
+            site.await_health().await;
+            assert_eq!(site.voters().await, ALL);
+
+            let mut actions = Vec::new();
+            while let Some(Some(event)) = tokio::task::unconstrained(events.next()).now_or_never() {
+                if let EventKind::SelfRepair { action } = event.change {
+                    actions.push(action);
+                }
+            }
+            let cause = "because it has made no progress in group 2 for 20 s";
+            assert_eq!(actions[0], format!("gives the data groups of node 3 to node 4, {cause}"));
+        });
+    }
+}
+
+#[test]
+fn a_stuck_successor_keeps_its_task_until_another_node_can_take_it() {
+    sharded(&ALL, async |site| {
+        site.want_voters(3).await;
+        site.machine(4).unusable.lock().unwrap().extend([GroupId(1), GroupId(2)]);
+        site.ask_to_join(4, 1).await.unwrap();
+        site.restart_without(3, &[1, 2]).await;
+        site.sleep(60_000).await;
+        let before = site.status(1, MAIN).await.unwrap().membership_log_id;
+        site.sleep(60_000).await;
+        assert_eq!(site.status(1, MAIN).await.unwrap().membership_log_id, before);
+        assert_eq!(site.successors().await, [(3, 4)]);
+        site.ask_to_join(5, 1).await.unwrap();
+        site.sleep(30_000).await;
+        site.await_data_on([1, 2, 5]).await;
+    });
+}
+
+#[test]
+fn a_replica_that_has_recovered_keeps_its_data_when_a_spare_arrives() {
+    sharded(&ALL, async |site| {
+        site.want_voters(3).await;
+        site.restart_without(3, &[1]).await;
+        site.sleep(60_000).await;
+        site.machine(3).unusable.lock().unwrap().clear();
+        site.sleep(10_000).await;
+        site.ask_to_join(4, 1).await.unwrap();
+        site.sleep(30_000).await;
+        assert_eq!(site.data().await, [ALL, ALL]);
+    });
+}
+
+#[test]
+fn the_replica_that_recovers_last_from_a_common_fault_keeps_its_data() {
+    sharded(&ALL, async |site| {
+        site.want_voters(3).await;
+        site.ask_to_join(4, 1).await.unwrap();
+        site.sleep(30_000).await;
+        let leader = site.status(1, GroupId(1)).await.unwrap().leader.unwrap();
+        let followers = ALL.into_iter().filter(|id| NodeId(*id) != leader);
+        for (id, time) in followers.zip([50, 60].map(Duration::from_secs)) {
+            site.machine(id).tasks.set_work_time(time..=time);
+        }
+        assert!(site.write(leader.0, 0).await && site.write(leader.0, 1).await);
+        site.sleep(1000).await;
+        ALL.iter().for_each(|id| site.machine(*id).tasks.set_work_time(Duration::ZERO..=Duration::ZERO));
+        site.sleep(40_000).await;
+        assert!(!site.health().await.is_healthy());
+        site.sleep(60_000).await;
+        assert_eq!(site.data().await, [ALL, ALL]);
+        site.await_health().await;
+    });
+}
