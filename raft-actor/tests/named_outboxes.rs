@@ -3,8 +3,8 @@
 use std::{future::pending, sync::mpsc, time::Duration};
 
 use raft_actor::{
-    Config, FeedEvent, FeedView, NamedOutbox, Node, Outbox, Position, Sessions, StateMachine, node::AnyNode,
-    outbox, runtime::SharedRuntime, sessions::SessionCommand,
+    Batch, Config, FeedEvent, FeedView, NamedOutbox, Node, Outbox, Position, Sessions, StateMachine,
+    StateMachineError, node::AnyNode, outbox, runtime::SharedRuntime, sessions::SessionCommand,
 };
 use raft_actor_testkit::Cluster;
 
@@ -73,6 +73,38 @@ fn deliver_refuses_an_outbox_whose_keys_would_change() {
     simulate_on_one_machine(1, async |runtime| {
         let acknowledgement = |_| SessionCommand::WithoutSession(Vec::new());
         start(runtime).await.1.deliver("mails", acknowledgement, async |_: FeedEvent<u8>| Ok(()));
+    });
+}
+
+/// Like a store whose database is damaged, it has names for its outboxes, but no views.
+struct Damaged;
+
+impl raft_actor::BatchStateMachine for Damaged {
+    type Command = ();
+    type Output = ();
+
+    fn apply_batch(&mut self, batch: &mut Batch<'_, Self>) -> Result<(), StateMachineError> {
+        while batch.next()?.is_some() {
+            batch.reply(());
+        }
+        Ok(())
+    }
+
+    fn outbox_names() -> Vec<&'static str> {
+        vec!["a", "b"]
+    }
+}
+
+#[test]
+fn a_state_that_cannot_show_its_outboxes_starts_their_deliveries() {
+    simulate_on_one_machine(1, async |runtime| {
+        let cluster = Cluster::start(runtime, 1, Config::default(), || Sessions::new(Damaged)).await.unwrap();
+        let node = cluster.node(cluster.leader().await);
+        for outbox in ["a", "b"] {
+            node.deliver_outbox(outbox, async |_: FeedEvent<u8>| Ok(()));
+        }
+        assert!(node.write(SessionCommand::WithoutSession(())).await.is_ok());
+        cluster.shutdown().await;
     });
 }
 

@@ -30,7 +30,8 @@ pub(crate) fn declared_outboxes<S: BatchStateMachine>(state: &S) -> Vec<Declared
         let view = outbox_of(state, name);
         let is_main =
             name.is_none() || view.zip(state.outbox_view()).is_some_and(|(a, b)| a.is_same_queue(b));
-        let has_plain_keys = view.is_none_or(|it| it.key_prefix.is_none());
+        // A store whose database is damaged has no views until it has healed.
+        let has_plain_keys = view.map_or(name.is_none(), |it| it.key_prefix.is_none());
         Declared {
             name,
             is_main,

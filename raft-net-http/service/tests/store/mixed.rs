@@ -25,7 +25,8 @@ fn a_mixed_run_with_the_store_depends_only_on_its_seed() {
 #[test]
 fn keys_and_outboxes_hold_with_shards_in_the_store_and_in_memory() {
     let mut coverage = Coverage::default();
-    for seed in [0, 1, 3] {
+    // In seed 21, a store starts with a damaged database.
+    for seed in [0, 1, 3, 21] {
         coverage.add(&run(FIRST_SEED_WITH_KEYS + seed).unwrap_or_else(|it| panic!("{it}")).0.coverage);
     }
     let least = [("retries that got the first output", 10), ("events delivered", 100)];
