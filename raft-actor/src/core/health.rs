@@ -40,7 +40,7 @@ impl Raft {
         if let Some(leadership) = self.leadership_mut() {
             leadership.peers = peers;
         }
-        if self.config.voters > 0 && !self.is_main_group() {
+        if self.config.voters > 0 {
             self.watch_stragglers();
         }
     }
@@ -59,13 +59,10 @@ impl Raft {
         }
     }
 
-    /// Returns the members that have made no progress for `voter_timeout`, while this data group has.
-    pub(super) fn stuck_peers(&self) -> BTreeSet<NodeId> {
-        let peers = self.leadership().into_iter().flat_map(|leadership| &leadership.peers);
-        let is_stuck = |peer: &Progress| {
-            self.config.voters > 0 && peer.activity.left_behind.0 >= self.config.voter_timeout
-        };
-        peers.filter(|(_, peer)| is_stuck(peer)).map(|(node, _)| *node).collect()
+    /// Returns whether a member has made no progress for `voter_timeout`, while the group has.
+    pub(super) fn is_dead(&self, node: NodeId) -> bool {
+        let left_behind = self.peer(node).map_or(Duration::ZERO, |peer| peer.activity.left_behind.0);
+        self.config.voters > 0 && left_behind >= self.config.voter_timeout
     }
 
     fn activity_of(&self, peer: &Progress) -> Activity {

@@ -105,10 +105,6 @@ impl Raft {
         false
     }
 
-    pub(super) fn is_dead(&self, node: NodeId) -> bool {
-        self.silence_of(node) >= self.config.voter_timeout
-    }
-
     pub(super) fn describe_silence(&self, node: NodeId) -> String {
         let cause = if self.responds(node) { "made no progress" } else { "been silent" };
         format!("it has {cause} for {} s", self.silence_of(node).as_secs())

@@ -582,7 +582,7 @@ impl Raft {
             is_drill: self.config.drill,
             spares: self.spares().into_iter().collect(),
             vacant_nodes: self.vacant_nodes().into_iter().collect(),
-            stuck_peers: self.stuck_peers(),
+            stuck_peers: peers.clone().map(|(peer, _)| *peer).filter(|peer| self.is_dead(*peer)).collect(),
             wanted_voters: self.wanted_voters(),
             role: self.role(),
             term: self.term(),

@@ -9,6 +9,8 @@
 //!
 //! Group 0 is small and mostly idle, so a node can work there while it has no space or memory for its data.
 //! So the node is also gone if the leader of a data group reports it as *stuck* for the same time.
+//! Without data, it would look as good as any spare, so the plan records it as *unfit*. It is then the last
+//! choice, and gets a successor for being stuck again only if that one is fit. So the data never circles.
 
 use std::{
     cmp::Reverse,
@@ -21,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use super::{interface::Effect, state::Raft};
 use crate::{
     extensions::{Extensions, Tagged, tag},
-    membership::MembershipChange,
+    membership::{MembershipChange, plan::Plan},
     message::Message,
     types::{GroupId, NodeId},
 };
@@ -79,15 +81,12 @@ impl Raft {
         self.works(node) && self.stuck_in(node).is_none()
     }
 
-    fn describe_absence(&self, node: NodeId) -> String {
-        match self.stuck_in(node) {
-            _ if self.is_dead(node) => self.describe_silence(node),
-            Some(group) => {
-                let seconds = self.config.voter_timeout.as_secs();
-                format!("it has made no progress in group {group} for {seconds} s")
-            }
-            None => "it is away, and another node wants to stop".to_owned(),
-        }
+    fn is_away(&self, node: NodeId) -> bool {
+        self.is_dead(node) || self.is_missed(node)
+    }
+
+    fn is_unfit(&self, node: NodeId) -> bool {
+        self.membership().plan().unfit.contains(&node)
     }
 
     /// Returns the nodes that this leader would make successors, the best one first.
@@ -103,33 +102,50 @@ impl Raft {
         let has_data: bool = self.uses_spares() && self.leadership().is_some() && !self.data_nodes.is_empty();
         let mut nodes: Vec<NodeId> = members.nodes().filter(|node| has_data && is_vacant(node)).collect();
         // The spare that has got the vote also gets the data.
-        nodes.sort_by_key(|node| Reverse((members.is_voter(*node), members.priority(*node))));
+        nodes.sort_by_key(|it| (self.is_unfit(*it), Reverse((members.is_voter(*it), members.priority(*it)))));
         nodes
     }
 
-    /// Records or forgets one successor.
+    /// Returns the node that should take over the data groups of `old` now, if any.
+    fn successor_for(&self, old: NodeId) -> Option<NodeId> {
+        let successors = &self.membership().plan().successors;
+        let fails = self.is_away(old) || self.stuck_in(old).is_some();
+        if !fails || !self.data_nodes.contains(&old) || successors.contains_key(&old) {
+            return None;
+        }
+        // If a successor is gone, its predecessor may have returned, and can take the groups back.
+        let predecessors = successors.iter().filter(|(node, it)| **it == old && self.can_take_data(**node));
+        let candidates = predecessors.map(|(node, _)| *node).chain(self.vacant_nodes());
+        let best = candidates.min_by_key(|node| self.is_unfit(*node))?;
+        (self.is_away(old) || !(self.is_unfit(old) && self.is_unfit(best))).then_some(best)
+    }
+
+    /// Records or forgets one successor, or one unfit node.
     pub(super) fn choose_successor(&mut self) {
         let members = self.membership();
-        let mut successors = members.plan().successors.clone();
+        let Plan { mut successors, mut unfit, .. } = members.plan().clone();
         let has_data = |node: NodeId| self.data_nodes.contains(&node);
-        let is_away = |node: NodeId| self.is_dead(node) || self.is_missed(node);
-        let fails = |node: NodeId| is_away(node) || self.stuck_in(node).is_some();
-        let is_gone = |node: &NodeId| has_data(*node) && !successors.contains_key(node) && fails(*node);
-        // If a successor is gone, its predecessor may have returned, and can take the groups back.
-        let choose = |old: NodeId| {
-            let predecessor = successors.iter().find(|(node, it)| **it == old && self.can_take_data(**node));
-            Some((old, predecessor.map(|(node, _)| *node).or_else(|| self.vacant_nodes().first().copied())?))
-        };
         let is_over =
-            |(old, new): &(&NodeId, &NodeId)| !has_data(**old) || (!has_data(**new) && is_away(**new));
-        let action = if let Some((old, new)) = members.nodes().filter(is_gone).find_map(choose) {
+            |(old, new): &(&NodeId, &NodeId)| !has_data(**old) || (!has_data(**new) && self.is_away(**new));
+        let is_fit_again = |node: &&NodeId| {
+            let is_moving = successors.iter().any(|(old, new)| old == *node || new == *node);
+            has_data(**node) && !is_moving && self.can_take_data(**node)
+        };
+        let chosen = members.nodes().find_map(|old| Some((old, self.successor_for(old)?)));
+        let action = if let Some((old, new)) = chosen {
             successors.remove(&new);
             successors.values_mut().filter(|it| **it == old).for_each(|it| *it = new);
             successors.insert(old, new);
-            format!(
-                "gives the data groups of node {old} to node {new}, because {}",
-                self.describe_absence(old)
-            )
+            let cause = match self.stuck_in(old) {
+                Some(group) if self.responds(old) && !self.is_dead(old) => {
+                    unfit.insert(old);
+                    let seconds = self.config.voter_timeout.as_secs();
+                    format!("it has made no progress in group {group} for {seconds} s")
+                }
+                None if !self.is_dead(old) => "it is away, and another node wants to stop".to_owned(),
+                _ => self.describe_silence(old),
+            };
+            format!("gives the data groups of node {old} to node {new}, because {cause}")
         } else if let Some((&old, &new)) =
             successors.iter().find(is_over).filter(|_| !self.data_nodes.is_empty())
         {
@@ -138,11 +154,14 @@ impl Raft {
                 true => format!("no longer gives the data groups of node {old} to node {new}, which is gone"),
                 false => format!("has moved all data groups off node {old}"),
             }
+        } else if let Some(&node) = unfit.iter().find(is_fit_again) {
+            unfit.remove(&node);
+            format!("no longer avoids node {node} as a successor, because it has data groups again")
         } else {
             return;
         };
         let mut target = members.clone();
-        target.plan_mut().successors = successors;
+        (target.plan_mut().successors, target.plan_mut().unfit) = (successors, unfit);
         self.repair_members(target, action);
     }
 }

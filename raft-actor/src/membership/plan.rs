@@ -1,6 +1,6 @@
 //! What a group should look like, as far as its members don't show it: its size, and who replaces whom.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +17,9 @@ pub(crate) struct Plan {
     pub(crate) stand_ins: BTreeMap<NodeId, NodeId>,
     /// Each node that is gone, and the node that takes over its data groups.
     pub(crate) successors: BTreeMap<NodeId, NodeId>,
+    /// The nodes that have got a successor although they responded, because they were stuck in a data group.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) unfit: BTreeSet<NodeId>,
 }
 
 impl Plan {
@@ -28,6 +31,9 @@ impl Plan {
         }
         if matches!(step, MembershipStep::Remove { .. }) {
             self.successors.retain(stays);
+        }
+        if matches!(step, MembershipStep::Remove { .. } | MembershipStep::SetPriority { .. }) {
+            self.unfit.remove(&step.node());
         }
     }
 }

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use raft_actor::{GroupId, NodeId, events::EventKind};
+use raft_actor::{GroupId, MembershipChange, NodeId, events::EventKind};
 
-use super::site::{Site, sharded};
+use super::site::{Site, plain_and_sharded, sharded};
 
 const ALL: [u64; 3] = [1, 2, 3];
 const MAIN: GroupId = GroupId(0);
@@ -14,6 +14,10 @@ impl Site {
     async fn restart_without(&self, id: u64, groups: &[u32]) {
         *self.machine(id).unusable.lock().unwrap() = groups.iter().copied().map(GroupId).collect();
         self.start(&[id]).await;
+    }
+
+    async fn unfit_nodes(&self) -> Vec<u64> {
+        self.health().await.groups[&MAIN].unfit_nodes.iter().map(|node| node.0).collect()
     }
 
     async fn successors(&self) -> Vec<(u64, u64)> {
@@ -70,6 +74,48 @@ fn a_stuck_successor_keeps_its_task_until_another_node_can_take_it() {
 }
 
 #[test]
+fn nodes_that_are_stuck_in_different_groups_do_not_swap_their_data_forever() {
+    sharded(&ALL, async |site| {
+        site.want_voters(3).await;
+        site.ask_to_join(4, 1).await.unwrap();
+        site.restart_without(3, &[1]).await;
+        site.restart_without(2, &[2]).await;
+        site.sleep(120_000).await;
+        let before = site.status(1, MAIN).await.unwrap().membership_log_id;
+        site.sleep(120_000).await;
+        assert_eq!(site.status(1, MAIN).await.unwrap().membership_log_id, before);
+        assert!(site.can_lose_one().await, "{}", site.describe().await);
+    });
+}
+
+#[test]
+fn an_unfit_node_is_the_last_choice_until_it_has_data_or_the_operator_sets_its_priority() {
+    for has_operator in [false, true] {
+        sharded(&ALL, async |site| {
+            site.want_voters(3).await;
+            site.ask_to_join(4, 1).await.unwrap();
+            site.ask_to_join(5, 1).await.unwrap();
+            site.restart_without(3, &[1]).await;
+            site.await_data_on([1, 2, 4]).await;
+            site.machine(3).unusable.lock().unwrap().clear();
+            site.stop(&[4]);
+            site.await_data_on([1, 2, 5]).await;
+            assert_eq!(site.unfit_nodes().await, [3]);
+            if has_operator {
+                let change = MembershipChange::new().set_priority(NodeId(3), 1);
+                let set = site.call(1, async |it| it.replicas()[&MAIN].change_membership(change).await);
+                set.await.unwrap().unwrap();
+            } else {
+                site.stop(&[5]);
+                site.await_data_on(ALL).await;
+            }
+            site.sleep(1000).await;
+            assert_eq!(site.unfit_nodes().await, [0; 0]);
+        });
+    }
+}
+
+#[test]
 fn a_replica_that_has_recovered_keeps_its_data_when_a_spare_arrives() {
     sharded(&ALL, async |site| {
         site.want_voters(3).await;
@@ -84,12 +130,12 @@ fn a_replica_that_has_recovered_keeps_its_data_when_a_spare_arrives() {
 }
 
 #[test]
-fn the_replica_that_recovers_last_from_a_common_fault_keeps_its_data() {
-    sharded(&ALL, async |site| {
+fn the_replica_that_recovers_last_from_a_common_fault_keeps_its_place() {
+    plain_and_sharded(&ALL, async |site| {
         site.want_voters(3).await;
         site.ask_to_join(4, 1).await.unwrap();
         site.sleep(30_000).await;
-        let leader = site.status(1, GroupId(1)).await.unwrap().leader.unwrap();
+        let leader = site.status(1, GroupId(site.is_sharded.into())).await.unwrap().leader.unwrap();
         let followers = ALL.into_iter().filter(|id| NodeId(*id) != leader);
         for (id, time) in followers.zip([50, 60].map(Duration::from_secs)) {
             site.machine(id).tasks.set_work_time(time..=time);
@@ -100,7 +146,8 @@ fn the_replica_that_recovers_last_from_a_common_fault_keeps_its_data() {
         site.sleep(40_000).await;
         assert!(!site.health().await.is_healthy());
         site.sleep(60_000).await;
-        assert_eq!(site.data().await, [ALL, ALL]);
+        assert!(site.data().await.iter().all(|members| *members == ALL));
+        assert_eq!(site.voters().await, ALL);
         site.await_health().await;
     });
 }

@@ -185,16 +185,17 @@ impl UnusableData {
     /// Returns the reason why this node cannot follow its leader, if there is one.
     pub(crate) fn error(&self, raft: &Raft) -> Option<String> {
         let (node, version, in_force) = (raft.id(), raft.version(), raft.membership().version());
+        let votes = if raft.membership().is_voter(node) { " and votes" } else { "" };
         if in_force > version {
             return Some(format!(
                 "node {node} runs a build for version {version} of the application, but the cluster uses \
-                 version {in_force}; it stores the log and votes, but does not apply new commands; upgrade it"
+                 version {in_force}; it stores the log{votes}, but does not apply new commands; upgrade it"
             ));
         }
         if raft.has_lost_state() {
             return Some(format!(
                 "node {node} has lost its state, and waits for a snapshot from the leader; until then, it \
-                 stores the log and votes"
+                 stores the log{votes}"
             ));
         }
         if let Some(impairment) = self.impairment() {

@@ -60,7 +60,8 @@ pub struct HealthReport {
 #[non_exhaustive]
 pub struct Finding {
     /// The name of a [`Cause`], of an alarm or of a [notice](Evidence::notices), `no_quorum`,
-    /// `too_few_voters`, `succession`, `not_compared`, or `self_repair` for a cause that heals by itself.
+    /// `too_few_voters`, `succession`, `unfit`, `not_compared`, or `self_repair` for a cause that heals by
+    /// itself.
     pub name: String,
     /// The nodes that have the problem.
     pub nodes: Vec<NodeId>,
@@ -109,6 +110,7 @@ impl HealthReport {
         let causes = causes(health).into_iter().filter(|((it, _), _)| *it != Cause::Diverged);
         problems.extend(causes.map(|(problem, groups)| finding(problem, &groups, health, evidence)));
         problems.extend(successions(health));
+        problems.extend(unfit_nodes(health));
         let alarms = health.alarms.iter();
         problems.extend(alarms.map(|(alarm, nodes)| Finding::of_nodes(&alarm.name, nodes, &alarm.message)));
         problems.extend(notices(evidence));
@@ -281,6 +283,22 @@ fn successions(health: &Health) -> impl Iterator<Item = Finding> {
             ),
         };
         Finding::new("succession", vec![*old, *new], &message)
+    })
+}
+
+/// Such a node has no other problem once its data is gone.
+fn unfit_nodes(health: &Health) -> impl Iterator<Item = Finding> {
+    let has_data = |node| health.groups.iter().any(|(id, it)| *id != MAP_GROUP && it.members.contains(node));
+    let nodes =
+        health.groups.values().flat_map(|main| main.unfit_nodes.iter().map(move |node| (main, *node)));
+    nodes.filter(move |(_, node)| !has_data(*node)).map(|(main, node)| {
+        let message = format!(
+            "Node {node} has lost its data groups, because it made no progress in one. Find the cause in its \
+             log. After a repair, run `raftctl member priority {node} {}` to make it a spare again. \
+             Otherwise, run `raftctl shard drain {node}`.",
+            main.members.priority(node)
+        );
+        Finding::new("unfit", vec![node], &message)
     })
 }
 
