@@ -126,6 +126,27 @@ fn a_sharded_node_joins_the_map_and_gets_data_from_spread() {
 }
 
 #[test]
+fn a_node_without_the_volume_of_a_data_group_gets_a_successor_and_health_names_it() {
+    let mut cluster = start(4, "serve-sharded", "--groups 1 --shards 2 --voters 3 --voter-timeout 6s");
+    cluster.kill(3);
+    let directory = cluster.data(3).join("group1");
+    fs::remove_dir_all(&directory).unwrap();
+    std::os::unix::fs::symlink(cluster.data(3).join("unmounted/group1"), directory).unwrap();
+    cluster.start(3);
+    cluster.wait_for_log(3, "cannot start the group yet");
+    join(&mut cluster, 4, 1);
+    let names_node_3 = || {
+        let (_, report) = Operator::new([cluster.address(1)], TIMEOUT).groups_health().ok()??;
+        let is_named = report.problems.iter().any(|it| it.message.contains("`raftctl member priority 3 1`"));
+        report.is_healthy.then_some(is_named)
+    };
+    wait_until(TIMEOUT, "the unfit node", || names_node_3() == Some(true));
+    assert_eq!(roles(&cluster, 1)[&1], (vec![1, 2, 4], vec![]));
+    repeat(&cluster, "member priority 3 1");
+    wait_until(TIMEOUT, "a report without it", || names_node_3() == Some(false));
+}
+
+#[test]
 fn a_node_joins_with_its_certificate_once_the_cluster_has_self_repair() {
     let (certs, mut cluster) = (tempfile::tempdir().unwrap(), Cluster::new(PROGRAM, 2));
     let nodes = [1, 2].map(|node| (NodeId(node), Vec::new())).into();
