@@ -142,6 +142,8 @@ fn a_node_without_the_volume_of_a_data_group_gets_a_successor_and_health_names_i
     };
     wait_until(TIMEOUT, "the unfit node", || names_node_3() == Some(true));
     assert_eq!(roles(&cluster, 1)[&1], (vec![1, 2, 4], vec![]));
+    let (_, refusal) = through(&cluster.address(1), "shard drain 2 --dry-run").unwrap_err();
+    assert!(refusal.contains("Node 3 was replaced"), "{refusal}");
     repeat(&cluster, "member priority 3 1");
     wait_until(TIMEOUT, "a report without it", || names_node_3() == Some(false));
 }

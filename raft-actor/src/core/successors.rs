@@ -11,6 +11,7 @@
 //! So the node is also gone if the leader of a data group reports it as *stuck* for the same time.
 //! Without data, it would look as good as any spare, so the plan records it as *unfit*. It is then the last
 //! choice, and gets a successor for being stuck again only if that one is fit. So the data never circles.
+//! Only an operator clears the record, because a node may be able to copy data that it can't run with.
 
 use std::{
     cmp::Reverse,
@@ -120,17 +121,13 @@ impl Raft {
         (self.is_away(old) || !(self.is_unfit(old) && self.is_unfit(best))).then_some(best)
     }
 
-    /// Records or forgets one successor, or one unfit node.
+    /// Records or forgets one successor.
     pub(super) fn choose_successor(&mut self) {
         let members = self.membership();
         let Plan { mut successors, mut unfit, .. } = members.plan().clone();
         let has_data = |node: NodeId| self.data_nodes.contains(&node);
         let is_over =
             |(old, new): &(&NodeId, &NodeId)| !has_data(**old) || (!has_data(**new) && self.is_away(**new));
-        let is_fit_again = |node: &&NodeId| {
-            let is_moving = successors.iter().any(|(old, new)| old == *node || new == *node);
-            has_data(**node) && !is_moving && self.can_take_data(**node)
-        };
         let chosen = members.nodes().find_map(|old| Some((old, self.successor_for(old)?)));
         let action = if let Some((old, new)) = chosen {
             successors.remove(&new);
@@ -154,9 +151,6 @@ impl Raft {
                 true => format!("no longer gives the data groups of node {old} to node {new}, which is gone"),
                 false => format!("has moved all data groups off node {old}"),
             }
-        } else if let Some(&node) = unfit.iter().find(is_fit_again) {
-            unfit.remove(&node);
-            format!("no longer avoids node {node} as a successor, because it has data groups again")
         } else {
             return;
         };

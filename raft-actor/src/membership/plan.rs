@@ -29,11 +29,17 @@ impl Plan {
         if !matches!(step, MembershipStep::SetAddress { .. } | MembershipStep::SetPriority { .. }) {
             self.stand_ins.retain(stays);
         }
-        if matches!(step, MembershipStep::Remove { .. }) {
-            self.successors.retain(stays);
-        }
-        if matches!(step, MembershipStep::Remove { .. } | MembershipStep::SetPriority { .. }) {
-            self.unfit.remove(&step.node());
+        match step {
+            MembershipStep::Remove { .. } => {
+                self.successors.retain(stays);
+                self.unfit.remove(&step.node());
+            }
+            // Such a node is no spare.
+            MembershipStep::SetPriority { priority: 0, .. } => {
+                self.successors.retain(|_, new| *new != step.node())
+            }
+            MembershipStep::SetPriority { .. } => drop(self.unfit.remove(&step.node())),
+            _ => {}
         }
     }
 }

@@ -16,6 +16,12 @@ impl Site {
         self.start(&[id]).await;
     }
 
+    async fn set_priority(&self, id: u64, priority: u8) {
+        let change = MembershipChange::new().set_priority(NodeId(id), priority);
+        let result = self.call(1, async |it| it.replicas()[&MAIN].change_membership(change).await).await;
+        result.unwrap().unwrap();
+    }
+
     async fn unfit_nodes(&self) -> Vec<u64> {
         self.health().await.groups[&MAIN].unfit_nodes.iter().map(|node| node.0).collect()
     }
@@ -89,30 +95,38 @@ fn nodes_that_are_stuck_in_different_groups_do_not_swap_their_data_forever() {
 }
 
 #[test]
-fn an_unfit_node_is_the_last_choice_until_it_has_data_or_the_operator_sets_its_priority() {
-    for has_operator in [false, true] {
-        sharded(&ALL, async |site| {
-            site.want_voters(3).await;
-            site.ask_to_join(4, 1).await.unwrap();
-            site.ask_to_join(5, 1).await.unwrap();
-            site.restart_without(3, &[1]).await;
-            site.await_data_on([1, 2, 4]).await;
-            site.machine(3).unusable.lock().unwrap().clear();
-            site.stop(&[4]);
-            site.await_data_on([1, 2, 5]).await;
-            assert_eq!(site.unfit_nodes().await, [3]);
-            if has_operator {
-                let change = MembershipChange::new().set_priority(NodeId(3), 1);
-                let set = site.call(1, async |it| it.replicas()[&MAIN].change_membership(change).await);
-                set.await.unwrap().unwrap();
-            } else {
-                site.stop(&[5]);
-                site.await_data_on(ALL).await;
-            }
-            site.sleep(1000).await;
-            assert_eq!(site.unfit_nodes().await, [0; 0]);
-        });
-    }
+fn an_unfit_node_is_the_last_choice_until_the_operator_sets_its_priority() {
+    sharded(&ALL, async |site| {
+        site.want_voters(3).await;
+        site.ask_to_join(4, 1).await.unwrap();
+        site.ask_to_join(5, 1).await.unwrap();
+        site.restart_without(3, &[1]).await;
+        site.await_data_on([1, 2, 4]).await;
+        site.machine(3).unusable.lock().unwrap().clear();
+        site.stop(&[4]);
+        site.await_data_on([1, 2, 5]).await;
+        site.stop(&[5]);
+        site.await_data_on(ALL).await;
+        site.sleep(60_000).await;
+        assert_eq!(site.unfit_nodes().await, [3]);
+        site.set_priority(3, 1).await;
+        assert_eq!(site.unfit_nodes().await, [0; 0]);
+    });
+}
+
+#[test]
+fn priority_zero_ends_the_task_of_a_stuck_successor() {
+    sharded(&ALL, async |site| {
+        site.want_voters(3).await;
+        site.machine(4).unusable.lock().unwrap().push(GroupId(1));
+        site.ask_to_join(4, 1).await.unwrap();
+        site.restart_without(3, &[1]).await;
+        site.sleep(60_000).await;
+        assert_eq!(site.successors().await, [(3, 4)]);
+        site.set_priority(4, 0).await;
+        site.sleep(60_000).await;
+        assert_eq!(site.successors().await, []);
+    });
 }
 
 #[test]

@@ -132,7 +132,8 @@ fn layout(overview: &Overview, health: &HealthReport, map: &ShardMap) -> Layout 
     for (member, address) in overview.groups.get(&MAP_GROUP).iter().flat_map(|it| &it.members.addresses) {
         layout.addresses.entry(owner(*member)).or_insert_with(|| address.clone());
     }
-    for finding in health.problems.iter().filter(|it| UNFIT.iter().any(|cause| cause.name() == it.name)) {
+    let is_unfit = |name: &str| name == "unfit" || UNFIT.iter().any(|cause| cause.name() == name);
+    for finding in health.problems.iter().filter(|it| is_unfit(&it.name)) {
         layout.unfit.extend(finding.nodes.iter().map(|node| (*node, finding.message.clone())));
     }
     for finding in health.problems.iter().filter(|it| it.name == "self_repair") {

@@ -82,8 +82,8 @@ fn check_repairs(layout: &Layout, goal: &Goal) -> Result<(), Refusal> {
         |old: &NodeId, new: &NodeId| is_drained(old) || (is_drained(new) && layout.unfit.contains_key(new));
     if let Some((old, new)) = layout.successors.iter().find(|(old, new)| !is_ended(old, new)) {
         return Err(Refusal::NotNow(format!(
-            "node {new} is taking over the data groups of node {old}; wait for that, or drain the one that \
-             is down"
+            "node {new} is taking over the data groups of node {old}; wait for that, drain the one that is \
+             down, or end it with `raftctl member priority {new} 0`"
         )));
     }
     if let Some((_, repair)) = layout.repairs.iter().find(|(node, _)| !is_drained(node)) {

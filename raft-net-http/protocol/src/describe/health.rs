@@ -279,24 +279,26 @@ fn successions(health: &Health) -> impl Iterator<Item = Finding> {
             (false, 0) => format!("Node {new} is taking over the data groups of node {old}."),
             (false, count) => format!(
                 "Node {new} is taking over the data groups of node {old}, with {count} to go. Keep the other \
-                 nodes running. If this does not advance, the log of group 0's leader says why."
+                 nodes running. If this does not advance, the log of node {new} or of group 0's leader says \
+                 why, and `raftctl member priority {new} 0` ends it."
             ),
         };
         Finding::new("succession", vec![*old, *new], &message)
     })
 }
 
-/// Such a node has no other problem once its data is gone.
+/// Such a node has no other problem once its data is gone. Until then, its succession has a finding.
 fn unfit_nodes(health: &Health) -> impl Iterator<Item = Finding> {
-    let has_data = |node| health.groups.iter().any(|(id, it)| *id != MAP_GROUP && it.members.contains(node));
     let nodes =
         health.groups.values().flat_map(|main| main.unfit_nodes.iter().map(move |node| (main, *node)));
-    nodes.filter(move |(_, node)| !has_data(*node)).map(|(main, node)| {
+    let is_moving =
+        |main: &GroupHealth, node| main.successors.iter().any(|(old, new)| [*old, *new].contains(&node));
+    nodes.filter(move |(main, node)| !is_moving(main, *node)).map(|(main, node)| {
         let message = format!(
-            "Node {node} has lost its data groups, because it made no progress in one. Find the cause in its \
-             log. After a repair, run `raftctl member priority {node} {}` to make it a spare again. \
-             Otherwise, run `raftctl shard drain {node}`.",
-            main.members.priority(node)
+            "Node {node} was replaced because it made no progress in a data group. Find the cause in its \
+             log. After a repair, run `raftctl member priority {node} {}`. Otherwise, run `raftctl shard \
+             drain {node}`.",
+            main.members.priority(node).max(1)
         );
         Finding::new("unfit", vec![node], &message)
     })

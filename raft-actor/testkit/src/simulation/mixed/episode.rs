@@ -28,7 +28,8 @@ impl Cluster<'_> {
         let learners = view.0.values().flat_map(|it| it.membership.learners()).collect();
         // The operator may also have ended a succession halfway, so that every node has data groups.
         let has_data = |id: &NodeId| view.0.keys().any(|(group, node)| group.0 > 0 && node == id);
-        let has_vacant_node = !self.ids().keys().all(has_data);
+        // A node that gets stuck for a second time may find no successor.
+        let has_vacant_node = !self.ids().keys().all(has_data) && !view.unfit_nodes().iter().any(has_data);
         self.phase.set(Phase::Faults);
         let drawn = self.recipe.among(&[FAULTS, STORE_FAULTS, PLANNED_CHANGES].concat());
         let count = if drawn.is_empty() { 0 } else { 2 + chance.below(9) };

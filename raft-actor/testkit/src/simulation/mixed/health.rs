@@ -35,6 +35,12 @@ impl View {
         Err(format!("node {id} {problem} in group {group}"))
     }
 
+    /// Returns the nodes that have got a successor because they were stuck in a data group.
+    pub(super) fn unfit_nodes(&self) -> Vec<NodeId> {
+        let members = self.leaders().remove(&GroupId(0)).map(|leader| serde_json::json!(leader.membership));
+        members.and_then(|it| serde_json::from_value(it["plan"]["unfit"].clone()).ok()).unwrap_or_default()
+    }
+
     /// Returns whether a node's own log records its disk.
     pub(super) fn is_recorded(&self, id: NodeId) -> bool {
         self.0.get(&(GroupId(0), id)).is_some_and(|it| it.membership.incarnation(id) == it.incarnation)
