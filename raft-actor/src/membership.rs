@@ -464,6 +464,7 @@ impl Membership {
             after.take_step(step)?;
             after.plan_mut().follow(step);
         }
+        after.plan_mut().follow_repair(change);
         after.update_promotions(change);
         let mut after = after.checked()?;
         after.changed |= after != *self;

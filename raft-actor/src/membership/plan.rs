@@ -29,17 +29,16 @@ impl Plan {
         if !matches!(step, MembershipStep::SetAddress { .. } | MembershipStep::SetPriority { .. }) {
             self.stand_ins.retain(stays);
         }
-        match step {
-            MembershipStep::Remove { .. } => {
-                self.successors.retain(stays);
-                self.unfit.remove(&step.node());
-            }
-            // Such a node is no spare.
-            MembershipStep::SetPriority { priority: 0, .. } => {
-                self.successors.retain(|_, new| *new != step.node())
-            }
-            MembershipStep::SetPriority { .. } => drop(self.unfit.remove(&step.node())),
-            _ => {}
+        if matches!(step, MembershipStep::Remove { .. }) {
+            self.successors.retain(stays);
+            self.unfit.remove(&step.node());
+        }
+    }
+
+    /// An operator declares a node repaired by setting only its priority. Larger changes set priorities, too.
+    pub(super) fn follow_repair(&mut self, change: &MembershipChange) {
+        if let [MembershipStep::SetPriority { node, .. }] = change.steps() {
+            self.unfit.remove(node);
         }
     }
 }

@@ -16,8 +16,8 @@ impl Site {
         self.start(&[id]).await;
     }
 
-    async fn set_priority(&self, id: u64, priority: u8) {
-        let change = MembershipChange::new().set_priority(NodeId(id), priority);
+    async fn set_priorities(&self, ids: &[u64]) {
+        let change = ids.iter().fold(MembershipChange::new(), |it, id| it.set_priority(NodeId(*id), 1));
         let result = self.call(1, async |it| it.replicas()[&MAIN].change_membership(change).await).await;
         result.unwrap().unwrap();
     }
@@ -108,24 +108,11 @@ fn an_unfit_node_is_the_last_choice_until_the_operator_sets_its_priority() {
         site.stop(&[5]);
         site.await_data_on(ALL).await;
         site.sleep(60_000).await;
+        // `raftctl shard drain` sets the priorities of all voters that stay.
+        site.set_priorities(&ALL).await;
         assert_eq!(site.unfit_nodes().await, [3]);
-        site.set_priority(3, 1).await;
+        site.set_priorities(&[3]).await;
         assert_eq!(site.unfit_nodes().await, [0; 0]);
-    });
-}
-
-#[test]
-fn priority_zero_ends_the_task_of_a_stuck_successor() {
-    sharded(&ALL, async |site| {
-        site.want_voters(3).await;
-        site.machine(4).unusable.lock().unwrap().push(GroupId(1));
-        site.ask_to_join(4, 1).await.unwrap();
-        site.restart_without(3, &[1]).await;
-        site.sleep(60_000).await;
-        assert_eq!(site.successors().await, [(3, 4)]);
-        site.set_priority(4, 0).await;
-        site.sleep(60_000).await;
-        assert_eq!(site.successors().await, []);
     });
 }
 

@@ -13,6 +13,8 @@ pub(super) struct Layout {
     pub(super) addresses: BTreeMap<NodeId, String>,
     /// The nodes that can't take more replicas, each with the cause and the remedy.
     pub(super) unfit: BTreeMap<NodeId, String>,
+    /// Those of them that work, but were stuck in a data group before.
+    pub(super) only_marked: BTreeSet<NodeId>,
     /// The ids that no new group can have, apart from those in `groups`.
     pub(super) former_groups: BTreeSet<GroupId>,
     /// Describes the unfinished change of the shard map, if there is one.

@@ -132,14 +132,19 @@ fn layout(overview: &Overview, health: &HealthReport, map: &ShardMap) -> Layout 
     for (member, address) in overview.groups.get(&MAP_GROUP).iter().flat_map(|it| &it.members.addresses) {
         layout.addresses.entry(owner(*member)).or_insert_with(|| address.clone());
     }
-    let is_unfit = |name: &str| name == "unfit" || UNFIT.iter().any(|cause| cause.name() == name);
-    for finding in health.problems.iter().filter(|it| is_unfit(&it.name)) {
+    for finding in health.problems.iter().filter(|it| UNFIT.iter().any(|cause| cause.name() == it.name)) {
         layout.unfit.extend(finding.nodes.iter().map(|node| (*node, finding.message.clone())));
     }
     for finding in health.problems.iter().filter(|it| it.name == "self_repair") {
         layout.repairs.extend(finding.nodes.iter().map(|node| (*node, finding.message.clone())));
     }
     layout.unfit.extend(layout.repairs.clone());
+    for finding in health.problems.iter().filter(|it| it.name == "unfit") {
+        let working =
+            Vec::from_iter(finding.nodes.iter().copied().filter(|it| !layout.unfit.contains_key(it)));
+        layout.unfit.extend(working.iter().map(|node| (*node, finding.message.clone())));
+        layout.only_marked.extend(working);
+    }
     for (id, group) in &mut layout.groups {
         group.awaited = health.awaited_voters.get(id).cloned().unwrap_or_default();
         group.wanted = health.wanted_voters.get(id).map_or(0, |count| *count as usize);

@@ -78,12 +78,12 @@ fn check_repairs(layout: &Layout, goal: &Goal) -> Result<(), Refusal> {
         _ => false,
     };
     // The successor would take each replica that the plan gives to the old node.
-    let is_ended =
-        |old: &NodeId, new: &NodeId| is_drained(old) || (is_drained(new) && layout.unfit.contains_key(new));
+    let is_down = |node: &NodeId| layout.unfit.contains_key(node) && !layout.only_marked.contains(node);
+    let is_ended = |old: &NodeId, new: &NodeId| is_drained(old) || (is_drained(new) && is_down(new));
     if let Some((old, new)) = layout.successors.iter().find(|(old, new)| !is_ended(old, new)) {
         return Err(Refusal::NotNow(format!(
-            "node {new} is taking over the data groups of node {old}; wait for that, drain the one that is \
-             down, or end it with `raftctl member priority {new} 0`"
+            "node {new} is taking over the data groups of node {old}; wait for that, or drain the one that \
+             is down; if node {new} is stuck, start another machine, or stop it and drain it"
         )));
     }
     if let Some((_, repair)) = layout.repairs.iter().find(|(node, _)| !is_drained(node)) {
@@ -373,7 +373,10 @@ impl Target<'_> {
             let free = self.loads().into_iter().filter(|(node, _)| !self.voters[&id].contains(node));
             let Some((node, _)) = free.min_by_key(|(node, load)| (!group.contains(*node), *load)) else {
                 if staying.len() >= size {
-                    check_nodes(self.layout, staying.difference(&self.voters[&id]))?;
+                    check_nodes(self.layout, staying.difference(&self.voters[&id])).map_err(|problems| {
+                        let need = "needs another node; start a new machine, or repair one of these";
+                        Refusal::NotNow(format!("group {id} {need}:\n{problems}"))
+                    })?;
                 }
                 let verb: &str = if size > group.size() { "be" } else { "fall to" };
                 // Fewer than three voters tolerate no failure.

@@ -426,6 +426,8 @@ fn plans_wait_for_a_successor_unless_they_drain_a_node_that_ends_the_succession(
     assert_eq!(accepts(&layout), [false, true, false]);
     layout.unfit.insert(NodeId(4), "down".to_owned());
     assert_eq!(accepts(&layout), [false, true, true]);
+    layout.only_marked.insert(NodeId(4));
+    assert_eq!(accepts(&layout), [false, true, false]);
 }
 
 #[test]

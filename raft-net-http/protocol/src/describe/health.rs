@@ -280,7 +280,7 @@ fn successions(health: &Health) -> impl Iterator<Item = Finding> {
             (false, count) => format!(
                 "Node {new} is taking over the data groups of node {old}, with {count} to go. Keep the other \
                  nodes running. If this does not advance, the log of node {new} or of group 0's leader says \
-                 why, and `raftctl member priority {new} 0` ends it."
+                 why. Then repair node {new}, or start another machine."
             ),
         };
         Finding::new("succession", vec![*old, *new], &message)
@@ -291,14 +291,12 @@ fn successions(health: &Health) -> impl Iterator<Item = Finding> {
 fn unfit_nodes(health: &Health) -> impl Iterator<Item = Finding> {
     let nodes =
         health.groups.values().flat_map(|main| main.unfit_nodes.iter().map(move |node| (main, *node)));
-    let is_moving =
-        |main: &GroupHealth, node| main.successors.iter().any(|(old, new)| [*old, *new].contains(&node));
-    nodes.filter(move |(main, node)| !is_moving(main, *node)).map(|(main, node)| {
+    nodes.filter(|(main, node)| !main.successors.contains_key(node)).map(|(main, node)| {
         let message = format!(
             "Node {node} was replaced because it made no progress in a data group. Find the cause in its \
              log. After a repair, run `raftctl member priority {node} {}`. Otherwise, run `raftctl shard \
              drain {node}`.",
-            main.members.priority(node).max(1)
+            main.members.priority(node)
         );
         Finding::new("unfit", vec![node], &message)
     })
