@@ -141,9 +141,11 @@ fn a_node_without_the_volume_of_a_data_group_gets_a_successor_and_health_names_i
         report.is_healthy.then_some(is_named)
     };
     wait_until(TIMEOUT, "the unfit node", || names_node_3() == Some(true));
-    assert_eq!(roles(&cluster, 1)[&1], (vec![1, 2, 4], vec![]));
-    let (_, refusal) = through(&cluster.address(1), "shard drain 2 --dry-run").unwrap_err();
-    assert!(refusal.contains("Node 3 was replaced"), "{refusal}");
+    wait_until(TIMEOUT, "the successor's vote", || roles(&cluster, 1)[&1] == (vec![1, 2, 4], vec![]));
+    wait_until(TIMEOUT, "the end of the succession", || {
+        let (_, refusal) = through(&cluster.address(1), "shard drain 2 --dry-run").unwrap_err();
+        refusal.contains("Node 3 got a successor")
+    });
     repeat(&cluster, "member priority 3 1");
     wait_until(TIMEOUT, "a report without it", || names_node_3() == Some(false));
 }

@@ -37,7 +37,7 @@ impl Plan {
 
     /// An operator declares a node repaired by setting only its priority. Larger changes set priorities, too.
     pub(super) fn follow_repair(&mut self, change: &MembershipChange) {
-        if let [MembershipStep::SetPriority { node, .. }] = change.steps() {
+        if let [MembershipStep::SetPriority { node, priority: 1.. }] = change.steps() {
             self.unfit.remove(node);
         }
     }

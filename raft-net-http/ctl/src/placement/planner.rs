@@ -83,7 +83,7 @@ fn check_repairs(layout: &Layout, goal: &Goal) -> Result<(), Refusal> {
     if let Some((old, new)) = layout.successors.iter().find(|(old, new)| !is_ended(old, new)) {
         return Err(Refusal::NotNow(format!(
             "node {new} is taking over the data groups of node {old}; wait for that, or drain the one that \
-             is down; if node {new} is stuck, start another machine, or stop it and drain it"
+             is down; if node {new} is stuck, repair it or start another machine"
         )));
     }
     if let Some((_, repair)) = layout.repairs.iter().find(|(node, _)| !is_drained(node)) {

@@ -287,16 +287,16 @@ fn successions(health: &Health) -> impl Iterator<Item = Finding> {
     })
 }
 
-/// Such a node has no other problem once its data is gone. Until then, its succession has a finding.
+/// Such a node has no other problem once its data is gone. The plans of `raftctl` avoid it by this finding.
 fn unfit_nodes(health: &Health) -> impl Iterator<Item = Finding> {
     let nodes =
         health.groups.values().flat_map(|main| main.unfit_nodes.iter().map(move |node| (main, *node)));
-    nodes.filter(|(main, node)| !main.successors.contains_key(node)).map(|(main, node)| {
+    nodes.map(|(main, node)| {
         let message = format!(
-            "Node {node} was replaced because it made no progress in a data group. Find the cause in its \
+            "Node {node} got a successor, because it made no progress in a data group. Find the cause in its \
              log. After a repair, run `raftctl member priority {node} {}`. Otherwise, run `raftctl shard \
-             drain {node}`.",
-            main.members.priority(node)
+             drain {node}` once it takes part in no succession.",
+            main.members.priority(node).max(1)
         );
         Finding::new("unfit", vec![node], &message)
     })
