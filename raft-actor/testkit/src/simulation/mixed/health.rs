@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
 
-use super::cluster::Cluster;
+use super::{cluster::Cluster, ingredients::Ingredient};
 use crate::simulation::engine::Process;
 use raft_actor::{GroupId, NodeId, Status, runtime::timeout, status::Comparison, types::Role};
 
@@ -85,7 +85,9 @@ impl Cluster<'_> {
             let members = &leader.membership;
             let mut layout = self.layout.borrow_mut();
             let Some(ids) = layout.get_mut(&group).filter(|_| !members.is_joint()) else { continue };
-            let old = Vec::from_iter(ids.iter().copied().filter(|id| !members.contains(*id)));
+            let mut old = Vec::from_iter(ids.iter().copied().filter(|id| !members.contains(*id)));
+            // The operator may have removed a member, and adds it again later.
+            old.sort_by_key(|id| self.hit_by(&[Ingredient::Operator]).contains(id));
             for (old, new) in old.into_iter().zip(&members.voters() - ids) {
                 ids.remove(&old);
                 ids.insert(new);
