@@ -60,8 +60,8 @@ pub struct HealthReport {
 #[non_exhaustive]
 pub struct Finding {
     /// The name of a [`Cause`], of an alarm or of a [notice](Evidence::notices), `no_quorum`,
-    /// `too_few_voters`, `succession`, `unfit`, `not_compared`, or `self_repair` for a cause that heals by
-    /// itself.
+    /// `too_few_voters`, `succession`, `unfit`, `priority_zero`, `not_compared`, or `self_repair` for a cause
+    /// that heals by itself.
     pub name: String,
     /// The nodes that have the problem.
     pub nodes: Vec<NodeId>,
@@ -111,6 +111,7 @@ impl HealthReport {
         problems.extend(causes.map(|(problem, groups)| finding(problem, &groups, health, evidence)));
         problems.extend(successions(health));
         problems.extend(unfit_nodes(health));
+        problems.extend(voters_without_priority(health));
         let alarms = health.alarms.iter();
         problems.extend(alarms.map(|(alarm, nodes)| Finding::of_nodes(&alarm.name, nodes, &alarm.message)));
         problems.extend(notices(evidence));
@@ -299,6 +300,22 @@ fn unfit_nodes(health: &Health) -> impl Iterator<Item = Finding> {
             main.members.priority(node).max(1)
         );
         Finding::new("unfit", vec![node], &message)
+    })
+}
+
+/// Explains why a healthy group of three or more voters can't lose a node.
+fn voters_without_priority(health: &Health) -> impl Iterator<Item = Finding> {
+    let fragile = health.groups.values().filter(|group| {
+        group.is_healthy() && group.members.voters().len() > 2 && group.failures_tolerated() == Some(0)
+    });
+    let nodes =
+        fragile.flat_map(|it| it.members.voters().into_iter().filter(|node| it.members.priority(*node) == 0));
+    BTreeSet::from_iter(nodes).into_iter().map(|node| {
+        let message = format!(
+            "Node {node} votes, but has priority 0, so it can block an election and adds no fault tolerance. \
+             To let it lead, run `raftctl member priority {node} 1`."
+        );
+        Finding::new("priority_zero", vec![node], &message)
     })
 }
 

@@ -80,6 +80,20 @@ fn a_healthy_cluster_says_how_many_nodes_it_can_lose() {
 }
 
 #[test]
+fn a_voter_with_priority_zero_is_named_if_the_cluster_cannot_lose_a_node() {
+    for (voters, is_named) in [(&[1, 2, 3][..], true), (&[1, 2], false), (&[1, 2, 3, 4, 5], false)] {
+        let mut all = reports(voters);
+        for node in voters {
+            edit(&mut all, *node, |status| status.members.priorities = [(NodeId(1), 0)].into());
+        }
+        let mut cluster = cluster(all);
+        let health = cluster.judge(&cluster.evidence());
+        let advises = health.problems.iter().any(|it| it.message.contains("`raftctl member priority 1 1`"));
+        assert_eq!((health.is_healthy, advises), (true, is_named), "{voters:?}");
+    }
+}
+
+#[test]
 fn problems_are_named_and_count_as_failures() {
     let mut five = reports(&[1, 2, 3, 4, 5]);
     edit(&mut five, 2, |leader| {
