@@ -127,8 +127,8 @@ pub struct Config {
     /// needs `self_repair`. With several groups, it applies to group 0, and with shards, a node without data
     /// takes over the data groups. Use the same value on every node. 0 turns this off. Default: 0.
     pub voters: u64,
-    /// How long a node must be silent before a spare replaces it for good. At least `election_timeout_max`.
-    /// Default: 600 s.
+    /// How long a node must make no progress before a spare replaces it for good. Time without a quorum does
+    /// not count. At least `election_timeout_max`. Default: 600 s.
     pub voter_timeout: Duration,
     /// Where the server of `raft-net-http` saves scheduled backups: a directory, or `s3://bucket/path` with
     /// its feature `s3`. The node itself ignores this. The server gets it only from `Settings` or

@@ -191,7 +191,8 @@ table! {
          This needs `self_repair`. With shards, it is the size of group 0, and a node without data takes\n\
          over the data groups of a dead one. Use the same value on every node. 0 turns this off.";
     new("voter_timeout", "10m") => voter_timeout: read_long_duration(values, name),
-        "How long a node must be silent before a spare replaces it for good, such as 30s or 1h.";
+        "How long a node must make no progress before a spare replaces it for good, such as 30s or 1h.\n\
+         Time without a quorum does not count.";
     new("heartbeat_interval_ms", "50") => heartbeat_interval: values.duration(name),
         "Time between heartbeats of a busy leader, in milliseconds. An idle leader sends a heartbeat every\n\
          election_timeout_min_ms / 3.";
