@@ -167,11 +167,16 @@ impl Raft {
     }
 
     /// Returns whether this node leads, the membership is settled, and every member works. A learner that is
-    /// gone does not count, because a replaced voter stays one.
+    /// gone does not count, because a replaced voter stays one. In a data group, it may be a stuck
+    /// successor, which only a leader that stays for `voter_timeout` reports.
     pub(crate) fn is_cluster_healthy(&self) -> bool {
         let (log_id, members) = self.log.membership();
+        let all_count = self.config.voters > 0 && self.is_data_group();
         let counts = |node: &NodeId| {
-            members.is_voter(*node) || members.pending_promotions().contains(node) || self.responds(*node)
+            all_count
+                || members.is_voter(*node)
+                || members.pending_promotions().contains(node)
+                || self.responds(*node)
         };
         self.leadership().is_some()
             && !members.is_joint()

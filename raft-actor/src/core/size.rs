@@ -16,8 +16,8 @@ impl Raft {
 
     /// Records the size of a data group in its next membership.
     pub(super) fn with_size(&self, mut next: Membership) -> Membership {
-        let (now, is_data_group) = (self.membership(), self.cluster_version.is_some());
-        if !is_data_group {
+        let now = self.membership();
+        if !self.is_data_group() {
             return next;
         }
         if next.voters_and_pending().len() != now.voters_and_pending().len() {

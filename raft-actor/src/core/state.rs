@@ -471,6 +471,10 @@ impl Raft {
         self.group.is_none_or(|group| group == GroupId(0))
     }
 
+    pub(super) fn is_data_group(&self) -> bool {
+        self.cluster_version.is_some()
+    }
+
     /// Returns the current term.
     pub fn term(&self) -> Term {
         self.hard_state.term

@@ -174,7 +174,8 @@ impl Raft {
             // Only an operator gives both a vote. Removing one would thin the group out.
             true if voters.contains(&new) && voters.contains(&old) => return,
             true if voters.contains(&new) => change.remove(old),
-            true if members.priority(new) != members.priority(old) => {
+            // A voter with priority 0 adds no fault tolerance, and no operator has chosen that for `new`.
+            true if members.priority(old) > 0 && members.priority(new) != members.priority(old) => {
                 change.set_priority(new, members.priority(old))
             }
             true if !self.works(new) => return,

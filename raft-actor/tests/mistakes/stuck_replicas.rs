@@ -117,6 +117,22 @@ fn an_unfit_node_is_the_last_choice_until_the_operator_sets_its_priority() {
 }
 
 #[test]
+fn a_successor_inherits_every_priority_but_zero() {
+    sharded(&ALL, async |site| {
+        site.want_voters(3).await;
+        site.ask_to_join(4, 1).await.unwrap();
+        for (group, priority) in [(1, 0), (2, 5)] {
+            let change = MembershipChange::new().set_priority(NodeId(3), priority);
+            site.change(GroupId(group), change, |it| it.priority(NodeId(3)) == priority).await;
+        }
+        site.restart_without(3, &[1]).await;
+        site.await_data_on([1, 2, 4]).await;
+        let groups = site.health().await.groups;
+        assert_eq!([1, 2].map(|group| groups[&GroupId(group)].members.priority(NodeId(4))), [1, 5]);
+    });
+}
+
+#[test]
 fn a_replica_that_has_recovered_keeps_its_data_when_a_spare_arrives() {
     sharded(&ALL, async |site| {
         site.want_voters(3).await;

@@ -4,7 +4,7 @@ use std::{cell::Cell, time::Duration};
 
 use futures_util::future::{join, join_all};
 use raft_actor::{
-    GroupId, Position, Queries, SerdeMachine, Sharded, ShardedNode, StateMachine,
+    GroupId, MembershipChange, Position, Queries, SerdeMachine, Sharded, ShardedNode, StateMachine,
     runtime::timeout,
     sessions::SessionCommand,
     shards::{MapChange, shard_of},
@@ -55,12 +55,20 @@ type Nodes<const CLONES: bool> = Vec<ShardedNode<SerdeMachine<Text<CLONES>>>>;
 
 /// Also returns the group with the large shard.
 async fn start<const CLONES: bool>(simulator: &SimRuntime) -> (Cluster, Nodes<CLONES>, GroupId) {
+    start_with_voters(simulator, 0).await
+}
+
+async fn start_with_voters<const CLONES: bool>(
+    simulator: &SimRuntime,
+    voters: u64,
+) -> (Cluster, Nodes<CLONES>, GroupId) {
     let mut cluster = Cluster::new(simulator);
     cluster.pauses = Some(Default::default());
     cluster.network.delay(Duration::from_millis(1)..=Duration::from_millis(5));
     cluster.configure(|config| {
         (config.large_state_bytes, config.digest_interval) = (3000, Duration::ZERO);
         (config.snapshot_entries, config.trailing_entries) = (10_000, 1000);
+        (config.voters, config.self_repair) = (voters, voters > 0);
     });
     let nodes: Nodes<CLONES> = join_all(NODES.map(async |id| cluster.restart_as(id).await.1)).await;
     cluster.sleep(5000).await;
@@ -113,6 +121,24 @@ fn a_busy_replica_answers_a_query_itself_if_the_leader_is_gone() {
         cluster.machines[&leader].tasks.pause();
         assert_eq!(timeout(&cluster.runtime, PAUSE, node.query(())).await, Some(Ok(20_000)));
     });
+}
+
+/// Each new leader would measure `voter_timeout` again.
+#[test]
+fn a_silent_learner_keeps_the_leader_in_place_if_it_can_get_a_successor() {
+    for (voters, transfers) in [(0, 1), (3, 0)] {
+        simulate(1, async |simulator| {
+            let (cluster, _nodes, group) = start_with_voters::<false>(&simulator, voters).await;
+            let id = cluster.groups(1).nodes()[&group].status().await.leader.unwrap();
+            let leader = cluster.groups(id.0).nodes()[&group].clone();
+            let learner = NODES.into_iter().find(|node| *node != id).unwrap();
+            leader.change_membership(MembershipChange::new().demote(learner)).await.unwrap();
+            cluster.crash(learner);
+            cluster.sleep(30_000).await;
+            leader.snapshot().await.unwrap();
+            assert_eq!(leader.meters().await.unwrap().planned_transfers, transfers);
+        });
+    }
 }
 
 #[test]
