@@ -274,6 +274,28 @@ fn a_survivor_becomes_a_new_cluster_that_rejects_the_old_members() {
     });
 }
 
+/// A node asks to join only while its log is empty.
+#[test]
+fn a_survivor_sends_nothing_to_an_emptied_node_that_has_not_joined() {
+    simulate(11, async |simulator| {
+        let mut test = TestCluster::identified(&simulator).await;
+        test.write(1, 7).await;
+        test.cluster.sleep(Duration::from_secs(1)).await;
+        test.crash(1);
+        test.crash(3);
+        test.lose_disk(2);
+        test.start_with(2, &[]).await;
+        let (mut log, snapshots) = (test.cluster.log(NodeId(1)), test.cluster.snapshots(NodeId(1)));
+        let survivor = ClusterRecovery::inspect(&mut log, Some(&snapshots)).await.unwrap();
+        survivor.force_new_cluster(NodeId(1)).await.unwrap();
+        test.start(1).await;
+        test.cluster.sleep(Duration::from_secs(5)).await;
+        assert_eq!(test.sum_on(1).await, 7);
+        assert_eq!(test.cluster.node(NodeId(2)).status().await.last_log_id.index.0, 0);
+        test.cluster.shutdown().await;
+    });
+}
+
 /// The new nodes have only the beginning of the log, in which their IDs were a majority. The node with the
 /// rest of the log is stopped.
 #[test]

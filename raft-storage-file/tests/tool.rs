@@ -332,6 +332,38 @@ fn recover_turns_one_node_into_a_new_cluster_only_with_consent() {
 }
 
 #[test]
+fn recover_refuses_a_store_that_its_own_files_cannot_rebuild() {
+    for (is_purged, state_bytes, is_refused) in [(false, 0, false), (true, 9, false), (true, 0, true)] {
+        let folder = tempfile::tempdir().unwrap();
+        let node = folder.path().join("node");
+        let mut log = FileLog::open_with(node.join("raft"), IDENTITY, options()).unwrap();
+        block_on(log.recover()).unwrap();
+        let mut meta = describe(9, 2, 0);
+        (meta.last, meta.without_state) = (LogId::new(Term(1), LogIndex(2)), state_bytes == 0);
+        meta.membership = Membership::new([(NodeId(3), "host:3".to_owned())]).unwrap().into();
+        block_on(log.write(&[vote(1, 3), append(vec![command(1, 1, 9), command(2, 1, 9)])])).unwrap();
+        if is_purged {
+            block_on(log.purge(meta.last)).unwrap();
+            block_on(log.write(&[append(vec![command(3, 1, 9)])])).unwrap();
+        }
+        let snapshots = FileSnapshots::open(node.join("snapshots"), IDENTITY).unwrap();
+        block_on(snapshots.recover()).unwrap();
+        block_on(snapshots.write(meta, Box::new(move |it| it.write_all(&vec![1; state_bytes])))).unwrap();
+        drop((log, snapshots));
+        fs::create_dir(node.join("store")).unwrap();
+
+        for database in [None, Some("garbage")] {
+            database.inspect(|text| fs::write(node.join("store/state.redb"), text).unwrap());
+            let before = content(&node);
+            let done = run(&["recover", "--yes-i-know-that-writes-may-be-lost"], &node);
+            let names_cause = text_of(&done).contains("state.redb is missing, damaged or too old");
+            assert_eq!((!done.status.success(), names_cause), (is_refused, is_refused), "{done:?}");
+            assert_eq!(content(&node) == before, is_refused);
+        }
+    }
+}
+
+#[test]
 fn repair_finds_the_data_directory_from_a_relative_path_of_its_log() {
     for (directory, name) in [("", "raft"), ("raft", ".")] {
         let (_folder, node) = node();

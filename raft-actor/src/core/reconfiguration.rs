@@ -255,7 +255,11 @@ impl Raft {
     /// Sets the peers of a node that starts, from the membership in its log. This creates no
     /// [`Effect::PeersChanged`], because the caller reads the first list with [`Raft::peers`].
     pub(super) fn find_first_peers(&mut self) {
-        self.peers.members = (None, self.log.previous_membership().clone());
+        // A recovery begins another cluster. An emptied node of the old one must not receive this log as if
+        // it were removed, because it would never ask to join.
+        let (before, now) = (self.log.previous_membership(), self.membership());
+        let known = if before.genesis() == now.genesis() { before } else { now };
+        self.peers.members = (None, known.clone());
         self.update_peers();
         self.effects.clear();
     }

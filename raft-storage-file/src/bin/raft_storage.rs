@@ -45,7 +45,7 @@ fn main() -> ExitCode {
         Some(("repair", flags)) => repair_one(&disk, flags, &mut out),
         Some(("skip-command", flags)) => skip_one(&disk, flags, &mut out),
         Some(("set-aside", flags)) => set_one_aside(&disk, flags, &mut out),
-        Some(("recover", flags)) => recover_cluster(flags, &mut out),
+        Some(("recover", flags)) => recover_cluster(&disk, flags, &mut out),
         Some(("convert", flags)) => convert_groups(&disk, flags, &mut out),
         _ => Ok(UNKNOWN),
     };
@@ -480,9 +480,29 @@ fn convert_groups(disk: &Arc<dyn Disk>, flags: &ArgMatches, out: &mut dyn Write)
     Ok(0)
 }
 
-fn recover_cluster(flags: &ArgMatches, out: &mut dyn Write) -> Result<u8, Failed> {
+/// Refuses a store that only another node could rebuild, because a recovered node is alone.
+fn check_own_state(disk: &Arc<dyn Disk>, data: &Path) -> Result<(), Failed> {
+    let report = inspect(disk, data)?;
+    let purged = report.logs.iter().find_map(|log| log.content).map(|log| log.purged).unwrap_or_default();
+    if purged.index.0 == 0 || report.snapshots.iter().any(|it| it.size_bytes > 0 && it.last >= Some(purged)) {
+        return Ok(());
+    }
+    let (path, problem) = match check_database(disk, data, &report) {
+        Some((path, Verdict::Damaged { .. })) => (path, "is missing, damaged or too old".to_owned()),
+        Some((path, Verdict::Unknown { detail })) => (path, format!("is unreadable ({detail})")),
+        _ => return Ok(()),
+    };
+    let advice = "check its volume, recover another node, or restore a backup";
+    Err(format!("{} {problem}, and the log can't rebuild it; {advice}", path.display()).into())
+}
+
+fn recover_cluster(disk: &Arc<dyn Disk>, flags: &ArgMatches, out: &mut dyn Write) -> Result<u8, Failed> {
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
-    let survivor = runtime.block_on(recover(folder(flags), flags.get_flag(CONSENT)))?;
+    let mut survivor = runtime.block_on(recover(folder(flags), false))?;
+    check_own_state(disk, folder(flags))?;
+    if flags.get_flag(CONSENT) {
+        survivor = runtime.block_on(recover(folder(flags), true))?;
+    }
     let (node, members) = (survivor.owner.node_id, &survivor.membership);
     let list = |nodes: BTreeSet<NodeId>| {
         let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
@@ -506,8 +526,8 @@ fn recover_cluster(flags: &ArgMatches, out: &mut dyn Write) -> Result<u8, Failed
         Some(log_id) => writeln!(
             out,
             "Done. From entry {log_id} on, node {node} is the only member of the cluster. Start it with its\n\
-             usual command. Never start the other old nodes with their old data. Delete that data, and add\n\
-             them as new nodes."
+             usual command. Never start the other old nodes with their old data. Once this node serves\n\
+             reads, delete that data, and add them as new nodes."
         )?,
         None => writeln!(
             out,

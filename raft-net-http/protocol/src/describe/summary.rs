@@ -54,8 +54,8 @@ pub(crate) fn summarize(cluster: &Cluster, health: &Health) -> Summary {
     if cluster.members.voters.is_empty() && group.problems.is_empty() {
         return Summary {
             headline: format!("Node {asked} has not joined a cluster yet."),
-            advice: "Add it through one of the members. Only if no cluster exists yet, start its first \
-                     nodes once with `--join=false`."
+            advice: "If it had data, check that its volume is mounted. Otherwise, add it through one of the \
+                     members. Only if no cluster exists yet, start its first nodes once with `--join=false`."
                 .to_owned(),
             ..Summary::default()
         };
@@ -84,9 +84,26 @@ pub(crate) fn summarize(cluster: &Cluster, health: &Health) -> Summary {
             meaning.push("Writes fail.".to_owned());
         }
         None if advice.is_some() => meaning.push("No acknowledged write is lost.".to_owned()),
-        None => meaning.push("An election usually takes less than a second.".to_owned()),
+        None => {
+            meaning.push("An election usually takes less than a second.".to_owned());
+            meaning.extend(empty_voters(cluster));
+        }
     }
     Summary { headline: headline.join(" "), meaning: meaning.join(" "), advice: advice.unwrap_or_default() }
+}
+
+/// The vote of an empty node with `join` may not count, because it may have lost its disk.
+fn empty_voters(cluster: &Cluster) -> Option<String> {
+    let status = |node: &NodeId| cluster.nodes.get(node)?.status.as_ref();
+    let is_empty = |node: &NodeId| status(node).is_some_and(|it| it.members.voters.is_empty());
+    let empty = Vec::from_iter(cluster.members.voters.iter().copied().filter(is_empty));
+    (!empty.is_empty()).then(|| {
+        format!(
+            "These voters have no data: {}. If this lasts, check their volumes. Only to create or restore a \
+             cluster, start all initial members with the same options.",
+            list(&empty)
+        )
+    })
 }
 
 /// If some nodes can apply a newer version of the application, names those that cannot.

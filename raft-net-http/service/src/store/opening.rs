@@ -168,7 +168,7 @@ impl Place {
         };
         Err(StorageError::Waiting(format!(
             "{} {problem}; this node changes nothing, and waits for its files; check the volume and the \
-             permissions; if the database is lost, start once without `self_repair`",
+             permissions; if the database is lost, start once with `--self-repair=false --voters=0`",
             directory.path.display()
         )))
     }

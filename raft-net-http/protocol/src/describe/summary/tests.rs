@@ -143,6 +143,17 @@ fn a_cluster_without_a_leader_says_what_to_do() {
 }
 
 #[test]
+fn a_cluster_without_a_leader_names_its_empty_voters() {
+    let mut reports = reports(&[1, 2, 3]);
+    edit(&mut reports, 1, |status| (status.leader, status.members.log_id.index) = (None, LogIndex(1)));
+    for node in [2, 3] {
+        edit(&mut reports, node, |status| *status = NodeStatus { id: status.id, ..NodeStatus::default() });
+    }
+    let summary = cluster(reports).summary;
+    assert!(summary.contains("These voters have no data: 2 and 3."), "{summary}");
+}
+
+#[test]
 fn a_cluster_needs_a_node_that_can_lead() {
     let mut reports = reports(&[1, 2, 3, 4, 5]);
     for node in 1..=5 {
@@ -166,7 +177,8 @@ fn a_removal_that_would_stop_the_cluster_is_recognized() {
 fn a_node_outside_the_cluster_says_so() {
     let mut new = reports(&[2]);
     edit(&mut new, 2, |node| *node = NodeStatus { id: node.id, ..NodeStatus::default() });
-    let expected = "Node 2 has not joined a cluster yet. Add it through one of the members. Only if no \
+    let expected = "Node 2 has not joined a cluster yet. If it had data, check that its volume is \
+                    mounted. Otherwise, add it through one of the members. Only if no \
                     cluster exists yet, start its first nodes once with `--join=false`.";
     assert_eq!(cluster(new).summary, expected);
 }
