@@ -126,6 +126,27 @@ fn a_sharded_node_joins_the_map_and_gets_data_from_spread() {
 }
 
 #[test]
+fn a_recovered_data_group_is_unhealthy_until_it_has_its_replicas_again() {
+    let mut cluster = start(5, "serve-sharded", "--groups 1 --shards 2 --voters 3");
+    (1..=3).for_each(|node| cluster.kill(node));
+    for group in ["group0", "group1"].map(|group| cluster.data(1).join(group)) {
+        actix_web::rt::System::new().block_on(raft_storage_file::survivor::recover(&group, true)).unwrap();
+    }
+    cluster.start(1);
+    [4, 5].into_iter().for_each(|node| join(&mut cluster, node, 1));
+    wait_until(TIMEOUT, "the advice", || {
+        let report = Operator::new([cluster.address(1)], TIMEOUT).groups_health().ok().flatten();
+        let advice = "Group 1 has 1 of 3 voters. Run `raftctl shard spread`";
+        report
+            .is_some_and(|(_, it)| !it.is_healthy && it.problems.iter().any(|it| it.message.contains(advice)))
+    });
+    wait_until(TIMEOUT, "the new voters", || roles(&cluster, 1).get(&0).is_some_and(|it| it.0 == [1, 4, 5]));
+    repeat(&cluster, "shard spread");
+    repeat(&cluster, "health");
+    assert_eq!(roles(&cluster, 1)[&1], (vec![1, 4, 5], vec![]));
+}
+
+#[test]
 fn a_node_without_the_volume_of_a_data_group_gets_a_successor_and_health_names_it() {
     let mut cluster = start(4, "serve-sharded", "--groups 1 --shards 2 --voters 3 --voter-timeout 6s");
     cluster.kill(3);

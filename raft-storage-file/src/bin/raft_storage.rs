@@ -514,6 +514,9 @@ fn recover_cluster(disk: &Arc<dyn Disk>, flags: &ArgMatches, out: &mut dyn Write
     writeln!(out, "  term:         {}", survivor.term)?;
     writeln!(out, "  voters:       {}", list(members.voters()))?;
     writeln!(out, "  learners:     {}\n", list(members.learners()))?;
+    if members.is_witness(node) && survivor.new_cluster_from.is_none() {
+        writeln!(out, "This node is a witness. Once it has compacted its log, it can't be recovered.\n")?;
+    }
     if let Some(lost) = survivor.lost_entry {
         writeln!(
             out,

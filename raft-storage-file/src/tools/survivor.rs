@@ -15,7 +15,7 @@ use crate::{
     FileLog, FileSnapshots, Identity, Options, SharedGroupStorage,
     disk::{Disk, RealDisk},
     identity::Meta,
-    layout::Layout,
+    layout::{GroupLayout, Layout},
     shared::member::Member,
 };
 
@@ -56,6 +56,9 @@ pub async fn recover(folder: &Path, really: bool) -> Result<Survivor, RecoveryEr
         let message = format!("{} does not contain the log of one node in one group", folder.display());
         return Err(StorageError::Refused(message).into());
     };
+    let group = std::path::absolute(log)
+        .ok()
+        .and_then(|log| GroupLayout::parse(log.parent()?.file_name()?.to_str()?));
     // This locks the log, so it returns an error if the node is running.
     let mut log: Box<dyn LogStorage> = match Member::read(&*disk, log)? {
         Some(member) => {
@@ -67,7 +70,10 @@ pub async fn recover(folder: &Path, really: bool) -> Result<Survivor, RecoveryEr
     let snapshots = snapshots.first().and_then(|file| file.parent());
     let snapshots = snapshots.map(|snapshots| FileSnapshots::open_on(disk, snapshots, owner)).transpose()?;
     let snapshots = snapshots.as_ref().map(|snapshots| snapshots as &dyn SnapshotStorage);
-    let recovery = ClusterRecovery::inspect(&mut *log, snapshots).await?;
+    let mut recovery = ClusterRecovery::inspect(&mut *log, snapshots).await?;
+    if group.is_some_and(|group| group.0 > 0) {
+        recovery = recovery.with_recorded_size();
+    }
     let mut survivor = Survivor {
         owner,
         last_log_id: recovery.last_log_id(),
