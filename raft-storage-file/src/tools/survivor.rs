@@ -7,7 +7,7 @@ use raft_actor::{
     membership::Membership,
     node::recovery::{ClusterRecovery, RecoveryError},
     storage::{GroupStorage, LogStorage, SnapshotStorage, StorageError},
-    types::{LogId, Term},
+    types::{GroupId, LogId, Term},
 };
 
 use super::{data_folder::DataFolder, read_only_disk::disk_for};
@@ -56,11 +56,10 @@ pub async fn recover(folder: &Path, really: bool) -> Result<Survivor, RecoveryEr
         let message = format!("{} does not contain the log of one node in one group", folder.display());
         return Err(StorageError::Refused(message).into());
     };
-    let group = std::path::absolute(log)
-        .ok()
-        .and_then(|log| GroupLayout::parse(log.parent()?.file_name()?.to_str()?));
+    let member = Member::read(&*disk, log)?;
+    let group = member.as_ref().map(|member| member.key.group).or_else(|| group_in_path(log));
     // This locks the log, so it returns an error if the node is running.
-    let mut log: Box<dyn LogStorage> = match Member::read(&*disk, log)? {
+    let mut log: Box<dyn LogStorage> = match member {
         Some(member) => {
             let storage = SharedGroupStorage::new(member.data()?.folder(), owner);
             storage.with_options(Options::for_tools()).with_disk(disk.clone()).open(member.key.group)?.log
@@ -87,4 +86,10 @@ pub async fn recover(folder: &Path, really: bool) -> Result<Survivor, RecoveryEr
         survivor.new_cluster_from = Some(recovery.force_new_cluster(owner.node_id).await?.0);
     }
     Ok(survivor)
+}
+
+/// A separate log does not store its group. The directory can be a symbolic link, or have a name like `..`.
+fn group_in_path(log: &Path) -> Option<GroupId> {
+    let mut paths = [Ok(log.to_owned()), log.canonicalize()].into_iter().flatten();
+    paths.find_map(|log| GroupLayout::parse(log.parent()?.file_name()?.to_str()?))
 }
