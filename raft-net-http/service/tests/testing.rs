@@ -117,6 +117,24 @@ async fn a_sharded_cluster_survives_kills_and_restarts() {
 }
 
 #[test]
+fn a_restart_waits_for_work_that_has_locked_the_log_after_the_kill() {
+    let mut cluster = Cluster::start(async |settings| {
+        let raft = Service::builder(Counters::default()).settings(settings).start().await?;
+        tokio::spawn(raft.clone().serve(routes));
+        Ok(raft)
+    });
+    let lock = std::fs::File::open(cluster.node(1).settings().data.join("raft/LOCK")).unwrap();
+    cluster.kill(1);
+    lock.lock().unwrap();
+    std::thread::spawn(move || {
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        lock.unlock().unwrap();
+    });
+    cluster.restart(1);
+    assert_eq!(exchange(support::connect(&cluster.address(1)), "GET /hello", &[], "").status, 200);
+}
+
+#[test]
 #[should_panic(expected = "node 1 cannot start: no licence")]
 fn a_failed_start_names_the_node_and_the_cause() {
     Cluster::<()>::start(async |_| Err("no licence".into()));

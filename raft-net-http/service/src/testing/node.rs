@@ -114,6 +114,9 @@ impl<H: Send + 'static> TestNode<H> {
                 .unwrap_or_else(|error| panic!("cannot rename {}: {error}", self.data.display()));
         }
         self.data = new;
+        // Until the rename, such work can open the shared log again, for example to delete a group. If the
+        // lock stays, the start reports it.
+        wait_until(|| !is_locked(&self.data));
     }
 
     fn settings(&self) -> Settings {
