@@ -114,7 +114,8 @@ impl Torture {
                 self.random.shuffle(&mut order);
             }
             let (fault, mut node) = (order[number % faults.len()], self.random.usize(1..=NODES));
-            if self.random.bool() {
+            // Each run must lack a voter once. A killed node returns, and a stopped one lends its vote.
+            if self.random.bool() || (fault == Fault::Pause && number < faults.len()) {
                 let leader = self.wait("availability: the status", |it| {
                     Ok(it.cluster.operator_of(node, 0).cluster()?.leader)
                 })?;
