@@ -172,7 +172,8 @@ pub struct Status {
     /// This is the number from [`MembershipChange::want_voters`](crate::MembershipChange::want_voters), or
     /// else [`Config::voters`](crate::Config::voters), or else the number that the group has. But a data
     /// group of a sharded cluster keeps its number when it loses voters. It raises the number when it gains
-    /// enough voters to tolerate another failure.
+    /// enough voters to tolerate another failure. Each group but group 0 keeps its number in a
+    /// [recovery](crate::node::recovery::ClusterRecovery).
     #[serde(default)]
     pub wanted_voters: u64,
     /// Set if this node can't decode or apply a command, or restore a snapshot that the leader has sent.

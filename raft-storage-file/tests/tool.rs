@@ -332,31 +332,6 @@ fn recover_turns_one_node_into_a_new_cluster_only_with_consent() {
 }
 
 #[test]
-fn recover_records_the_size_of_each_group_but_group_0() {
-    for (name, path, records) in [
-        ("node", "node", false),
-        ("group0", "group0", false),
-        ("group1", "group1/raft/..", true),
-        ("volume", "group2", true),
-    ] {
-        let folder = tempfile::tempdir().unwrap();
-        let node = folder.path().join(name);
-        let mut log = FileLog::open_with(node.join("raft"), IDENTITY, options()).unwrap();
-        block_on(log.recover()).unwrap();
-        let members = Membership::new((1..=3).map(|id| (NodeId(id), format!("host:{id}")))).unwrap();
-        let first = Entry::new(LogId::new(Term(1), LogIndex(1)), Payload::Membership(Box::new(members)));
-        block_on(log.write(&[vote(1, 3), append(vec![first])])).unwrap();
-        drop(log);
-        std::os::unix::fs::symlink(&node, folder.path().join("group2")).unwrap();
-
-        let done = run(&["recover", "--yes-i-know-that-writes-may-be-lost"], &folder.path().join(path));
-        assert!(done.status.success(), "{done:?}");
-        let bytes = Vec::from_iter(segments(&node).iter().flat_map(|file| fs::read(file).unwrap()));
-        assert_eq!(String::from_utf8_lossy(&bytes).contains(r#"plan: {"size":3"#), records, "{path}");
-    }
-}
-
-#[test]
 fn recover_refuses_a_store_that_its_own_files_cannot_rebuild() {
     for (is_purged, state_bytes, is_refused) in [(false, 0, false), (true, 9, false), (true, 0, true)] {
         let folder = tempfile::tempdir().unwrap();

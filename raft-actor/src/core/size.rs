@@ -11,7 +11,8 @@ impl Raft {
     pub(super) fn wanted_voters(&self) -> u64 {
         let members = self.membership();
         let setting = Some(self.config.voters).filter(|voters| *voters > 0 && self.is_main_group());
-        members.plan().size.or(setting).unwrap_or_else(|| members.voters_and_pending().len() as u64)
+        let recorded = members.plan().recorded_size(self.is_main_group());
+        recorded.or(setting).unwrap_or_else(|| members.voters_and_pending().len() as u64)
     }
 
     /// Records the size of a data group in its next membership.

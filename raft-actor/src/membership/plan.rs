@@ -20,9 +20,18 @@ pub(crate) struct Plan {
     /// The nodes that have got a successor although they responded, because they were stuck in a data group.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) unfit: BTreeSet<NodeId>,
+    /// The highest number of voters before any recovery from a lost majority.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) former_size: Option<u64>,
 }
 
 impl Plan {
+    /// A recovery can't tell to which group a log belongs. So it records the former size in every group, and
+    /// the main group ignores that in favour of the setting `voters`.
+    pub(crate) fn recorded_size(&self, is_main_group: bool) -> Option<u64> {
+        self.size.or(self.former_size.filter(|_| !is_main_group))
+    }
+
     /// Forgets what a step has overruled.
     pub(super) fn follow(&mut self, step: &MembershipStep) {
         let stays = |old: &NodeId, new: &mut NodeId| ![*old, *new].contains(&step.node());

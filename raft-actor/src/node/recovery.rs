@@ -66,7 +66,6 @@ pub struct ClusterRecovery<'a> {
     snapshot: Option<SnapshotMeta>,
     applied: LogId,
     unix_time: Duration,
-    records_size: bool,
 }
 
 impl<'a> ClusterRecovery<'a> {
@@ -90,27 +89,13 @@ impl<'a> ClusterRecovery<'a> {
             return Err(RecoveryError::Empty);
         }
         let applied: LogId = log.last_applied().await;
-        Ok(ClusterRecovery {
-            log,
-            state,
-            snapshot,
-            applied,
-            unix_time: system_unix_time(),
-            records_size: false,
-        })
+        Ok(ClusterRecovery { log, state, snapshot, applied, unix_time: system_unix_time() })
     }
 
     /// Sets the wall-clock time that determines the first term of the new cluster. In a simulation, pass
     /// [`Runtime::unix_time`](crate::runtime::Runtime::unix_time). Default: the system clock.
     pub fn with_unix_time(self, unix_time: Duration) -> ClusterRecovery<'a> {
         ClusterRecovery { unix_time, ..self }
-    }
-
-    /// Records the old number of voters as the [wanted one](crate::Status::wanted_voters), unless the group
-    /// has a record. Call this for each group but group 0, which has [`Config::voters`](crate::Config).
-    /// Otherwise, the group can count as healthy with its single replica.
-    pub fn with_recorded_size(self) -> ClusterRecovery<'a> {
-        ClusterRecovery { records_size: true, ..self }
     }
 
     /// Returns the term and the vote of the node.
@@ -175,9 +160,8 @@ impl<'a> ClusterRecovery<'a> {
         let last = self.state.last();
         let LogState { incarnation, hard_state, .. } = self.state;
         let mut after = before.only(node).ok_or(RecoveryError::NotAMember { node })?;
-        if self.records_size {
-            after.plan_mut().size.get_or_insert(before.voters_and_pending().len() as u64);
-        }
+        let voters = before.voters_and_pending().len() as u64;
+        after.plan_mut().former_size = before.plan().former_size.max(Some(voters));
         let next_index = last.index.0.checked_add(1).filter(|index| *index < u64::MAX);
         let next_term =
             Some(first_term(hard_state.term.max(last.term), self.unix_time)).filter(|term| term.0 < u64::MAX);

@@ -51,6 +51,7 @@ impl GroupHealth {
     pub(super) fn of(
         statuses: &BTreeMap<NodeId, Option<&Status>>,
         assigned: &BTreeSet<NodeId>,
+        is_main_group: bool,
     ) -> GroupHealth {
         let all = || statuses.values().flatten().copied();
         let unknown = Status::default();
@@ -94,7 +95,8 @@ impl GroupHealth {
         }
         if let Some(leader) = leader {
             let voters = (group.members.all_voters().count() + group.awaited_voters.len()) as u64;
-            group.wanted_voters = leader.membership.plan().size.unwrap_or(leader.wanted_voters);
+            let recorded = leader.membership.plan().recorded_size(is_main_group);
+            group.wanted_voters = recorded.unwrap_or(leader.wanted_voters);
             group.missing_voters = leader.wanted_voters.saturating_sub(voters);
             group.stand_ins.clone_from(&leader.membership.plan().stand_ins);
             group.successors.clone_from(&leader.membership.plan().successors);

@@ -36,7 +36,7 @@ impl Health {
         }
         for (id, assigned) in expected {
             let statuses = nodes.iter().map(|(node, evidence)| (*node, evidence.groups.get(&id))).collect();
-            let group = GroupHealth::of(&statuses, &assigned);
+            let group = GroupHealth::of(&statuses, &assigned, id == GroupId(0));
             let shards = layout.and_then(|layout| layout.shards.get(&id)).filter(|_| !group.is_writable);
             health.unavailable_shards.extend(shards.into_iter().flatten());
             health.groups.insert(id, group);

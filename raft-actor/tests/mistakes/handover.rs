@@ -6,6 +6,7 @@ use futures_util::future::{join, join_all};
 use raft_actor::{
     GroupId, MembershipChange, NodeId, ShutdownOutcome,
     membership::{ChangeError, MembershipError},
+    node::recovery::ClusterRecovery,
 };
 
 use super::{
@@ -308,6 +309,33 @@ fn a_data_group_remembers_its_size_as_far_as_the_cluster_has_nodes() {
         site.remove(5).await;
         site.stop(&[5]);
         assert_eq!(sizes().await, (vec![(4, 0), (5, 0), (5, 0)], true));
+    });
+}
+
+#[test]
+fn a_data_group_keeps_its_size_in_a_recovery_and_the_main_group_does_not() {
+    plain_and_sharded(&ALL, async |site| {
+        site.sleep(1000).await;
+        site.stop(&ALL);
+        // An operator may repeat the command.
+        for group in site.groups().chain(site.groups()) {
+            let (mut log, snapshots) = site.machine(1).directory(group);
+            let survivor = ClusterRecovery::inspect(&mut log, Some(&snapshots)).await.unwrap();
+            survivor.with_unix_time(site.runtime.unix_time()).force_new_cluster(NodeId(1)).await.unwrap();
+        }
+        site.start(&[1]).await;
+        site.sleep(5000).await;
+        site.assert_serve(&[1]).await;
+        for (id, group) in site.health().await.groups {
+            assert_eq!(group.wanted_voters, if id == MAIN { 1 } else { 3 }, "the size of group {id}");
+        }
+        site.turn_self_repair_on().await;
+        for id in [4, 5] {
+            site.ask_to_join(id, 1).await.unwrap();
+        }
+        for (id, group) in site.health().await.groups {
+            assert_eq!(group.missing_voters, if id == MAIN { 0 } else { 2 }, "the voters of group {id}");
+        }
     });
 }
 

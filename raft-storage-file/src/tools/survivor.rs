@@ -7,7 +7,7 @@ use raft_actor::{
     membership::Membership,
     node::recovery::{ClusterRecovery, RecoveryError},
     storage::{GroupStorage, LogStorage, SnapshotStorage, StorageError},
-    types::{GroupId, LogId, Term},
+    types::{LogId, Term},
 };
 
 use super::{data_folder::DataFolder, read_only_disk::disk_for};
@@ -15,7 +15,7 @@ use crate::{
     FileLog, FileSnapshots, Identity, Options, SharedGroupStorage,
     disk::{Disk, RealDisk},
     identity::Meta,
-    layout::{GroupLayout, Layout},
+    layout::Layout,
     shared::member::Member,
 };
 
@@ -56,10 +56,8 @@ pub async fn recover(folder: &Path, really: bool) -> Result<Survivor, RecoveryEr
         let message = format!("{} does not contain the log of one node in one group", folder.display());
         return Err(StorageError::Refused(message).into());
     };
-    let member = Member::read(&*disk, log)?;
-    let group = member.as_ref().map(|member| member.key.group).or_else(|| group_in_path(log));
     // This locks the log, so it returns an error if the node is running.
-    let mut log: Box<dyn LogStorage> = match member {
+    let mut log: Box<dyn LogStorage> = match Member::read(&*disk, log)? {
         Some(member) => {
             let storage = SharedGroupStorage::new(member.data()?.folder(), owner);
             storage.with_options(Options::for_tools()).with_disk(disk.clone()).open(member.key.group)?.log
@@ -69,10 +67,7 @@ pub async fn recover(folder: &Path, really: bool) -> Result<Survivor, RecoveryEr
     let snapshots = snapshots.first().and_then(|file| file.parent());
     let snapshots = snapshots.map(|snapshots| FileSnapshots::open_on(disk, snapshots, owner)).transpose()?;
     let snapshots = snapshots.as_ref().map(|snapshots| snapshots as &dyn SnapshotStorage);
-    let mut recovery = ClusterRecovery::inspect(&mut *log, snapshots).await?;
-    if group.is_some_and(|group| group.0 > 0) {
-        recovery = recovery.with_recorded_size();
-    }
+    let recovery = ClusterRecovery::inspect(&mut *log, snapshots).await?;
     let mut survivor = Survivor {
         owner,
         last_log_id: recovery.last_log_id(),
@@ -86,10 +81,4 @@ pub async fn recover(folder: &Path, really: bool) -> Result<Survivor, RecoveryEr
         survivor.new_cluster_from = Some(recovery.force_new_cluster(owner.node_id).await?.0);
     }
     Ok(survivor)
-}
-
-/// A separate log does not store its group. The directory can be a symbolic link, or have a name like `..`.
-fn group_in_path(log: &Path) -> Option<GroupId> {
-    let mut paths = [Ok(log.to_owned()), log.canonicalize()].into_iter().flatten();
-    paths.find_map(|log| GroupLayout::parse(log.parent()?.file_name()?.to_str()?))
 }
