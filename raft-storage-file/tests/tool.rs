@@ -332,6 +332,23 @@ fn recover_turns_one_node_into_a_new_cluster_only_with_consent() {
 }
 
 #[test]
+fn recover_warns_that_a_survivor_is_a_witness() {
+    for witness in [2, 3] {
+        let folder = tempfile::tempdir().unwrap();
+        let mut log = FileLog::open_with(folder.path().join("raft"), IDENTITY, options()).unwrap();
+        block_on(log.recover()).unwrap();
+        let members = Membership::new((1..=3).map(|id| (NodeId(id), format!("host:{id}")))).unwrap();
+        let members = Payload::Membership(Box::new(members.with_witness(NodeId(witness)).unwrap()));
+        let first = Entry::new(LogId::new(Term(1), LogIndex(1)), members);
+        block_on(log.write(&[vote(1, 1), append(vec![first])])).unwrap();
+        drop(log);
+
+        let shown = text_of(&run(&["recover"], folder.path()));
+        assert_eq!(shown.contains("This node is a witness"), witness == 3, "{shown}");
+    }
+}
+
+#[test]
 fn recover_refuses_a_store_that_its_own_files_cannot_rebuild() {
     for (is_purged, state_bytes, is_refused) in [(false, 0, false), (true, 9, false), (true, 0, true)] {
         let folder = tempfile::tempdir().unwrap();
