@@ -147,6 +147,26 @@ fn a_recovered_data_group_is_unhealthy_until_it_has_its_replicas_again() {
 }
 
 #[test]
+fn health_names_a_data_group_whose_replicas_are_all_empty() {
+    let mut cluster = start(4, "serve-sharded", "--groups 1 --shards 2 --voters 3");
+    join(&mut cluster, 4, 1);
+    repeat(&cluster, "shard join 2 --members 4");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("all.backup").display().to_string();
+    repeat(&cluster, &format!("backup save {file}"));
+    cluster.kill(4);
+    fs::remove_dir_all(cluster.data(4)).unwrap();
+    cluster.start(4);
+    wait_until(TIMEOUT, "the advice", || {
+        let report = Operator::new([cluster.address(1)], TIMEOUT).groups_health().ok().flatten();
+        let advice = "There is no quorum in group 2. All replicas are empty.";
+        report.is_some_and(|(_, it)| it.problems.iter().any(|it| it.message.contains(advice)))
+    });
+    repeat(&cluster, &format!("shard recover 2 {file} --yes-i-know-that-writes-may-be-lost"));
+    repeat(&cluster, "health");
+}
+
+#[test]
 fn a_node_without_the_volume_of_a_data_group_gets_a_successor_and_health_names_it() {
     let mut cluster = start(4, "serve-sharded", "--groups 1 --shards 2 --voters 3 --voter-timeout 6s");
     cluster.kill(3);

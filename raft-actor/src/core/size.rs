@@ -2,7 +2,8 @@
 //!
 //! A recorded size always wins. Without one, group 0 uses the setting `voters`, and any other group wants the
 //! voters that it has. A data group records its size before its number of voters changes. Otherwise, removing
-//! a node from the cluster would leave its shards with fewer replicas, unnoticed.
+//! a node from the cluster would leave its shards with fewer replicas, unnoticed. For the same reason, a
+//! recovery records the size of each group but group 0.
 
 use super::state::Raft;
 use crate::membership::Membership;

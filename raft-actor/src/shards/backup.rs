@@ -126,7 +126,8 @@ impl Router {
 }
 
 fn without_map(error: WriteError) -> ReadError {
-    let advice: &str = "if its majority is gone for good, run `raft-storage recover` on one `group0`";
+    let advice: &str = "if its majority is gone for good, run `raft-storage recover` as \"Recover group 0\" \
+                        in the book describes";
     ReadError::Unreachable { reason: format!("{error}; {advice}") }
 }
 

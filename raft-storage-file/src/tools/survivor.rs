@@ -53,7 +53,11 @@ pub async fn recover(folder: &Path, really: bool) -> Result<Survivor, RecoveryEr
     let meta = logs.first().map(|log| Meta::read_from(&*disk, &Layout::of(log).meta()));
     let owner = meta.transpose()?.flatten().map(|meta| meta.identity);
     let ([log], Some(owner)) = (&logs[..], owner) else {
-        let message = format!("{} does not contain the log of one node in one group", folder.display());
+        let message = format!(
+            "{} does not contain the log of one node in one group; if it has several groups, name each \
+             directory `groupN` in turn",
+            folder.display()
+        );
         return Err(StorageError::Refused(message).into());
     };
     // This locks the log, so it returns an error if the node is running.

@@ -180,6 +180,15 @@ pub(crate) fn for_quorum(group: &GroupHealth) -> Option<String> {
     })
 }
 
+/// For a data group whose replicas all run, but wait for a leader to add them.
+pub(crate) fn for_empty_group(group: &GroupHealth) -> Option<String> {
+    (group.members.voters().is_empty() && group.problems.is_empty()).then(|| {
+        "All replicas are empty. Check that their volumes are mounted. If the data is lost, restore the \
+         shards from a backup with `raftctl shard recover`."
+            .to_owned()
+    })
+}
+
 pub(crate) fn is_down(cause: Cause) -> bool {
     matches!(cause, Cause::Silent | Cause::Failed | Cause::Stopping)
 }

@@ -91,11 +91,15 @@ impl HealthReport {
     ) -> HealthReport {
         let mut without_quorum: BTreeMap<String, Vec<GroupId>> = BTreeMap::new();
         let mut groups = BTreeMap::new();
+        let is_sharded = evidence.values().any(|node| node.layout.is_some());
         for (id, group) in &health.groups {
             let mut group = group.clone();
             group.problems.iter_mut().for_each(|(node, cause)| *cause = root_cause(health, *node, *cause));
             groups.extend(describe_group(&group).map(|text| (*id, text)));
-            if let Some(advice) = advice::for_quorum(&group).filter(|advice| *advice != summary.advice) {
+            let empty = advice::for_empty_group(&group).filter(|_| is_sharded && *id != MAP_GROUP);
+            if let Some(advice) =
+                advice::for_quorum(&group).or(empty).filter(|advice| *advice != summary.advice)
+            {
                 without_quorum.entry(advice).or_default().push(*id);
             }
         }
