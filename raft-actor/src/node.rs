@@ -544,6 +544,11 @@ impl<S: BatchStateMachine> Node<S> {
         self.0.consensus.send(Input::DataNodes { nodes }.into());
     }
 
+    /// Tells this leader of group 0 that no data group needs the former disk of a node.
+    pub(crate) fn allow_repair(&self, node: NodeId) {
+        self.0.consensus.send(Input::AllowRepair { node }.into());
+    }
+
     /// Tells the leader of group 0 that this node can't stop until these nodes have successors.
     pub(crate) fn report_absent(&self, nodes: BTreeSet<NodeId>) {
         self.0.consensus.send(Input::Absent { nodes }.into());

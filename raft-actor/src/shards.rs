@@ -32,6 +32,7 @@ mod concurrent;
 mod copies;
 mod data_group;
 mod departure;
+mod empty_nodes;
 #[cfg(test)]
 mod encodings;
 mod extension;

@@ -167,6 +167,9 @@ pub struct Status {
     /// The peers that this leader has left behind for `voter_timeout`.
     #[serde(skip)]
     pub(crate) stuck_peers: BTreeSet<NodeId>,
+    /// The members of data groups that this leader of group 0 would repair if those groups allowed it.
+    #[serde(skip)]
+    pub(crate) empty_peers: BTreeSet<NodeId>,
     /// How many voters the group should have, or 0 if the release does not report it.
     ///
     /// This is the number from [`MembershipChange::want_voters`](crate::MembershipChange::want_voters), or

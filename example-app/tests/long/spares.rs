@@ -154,16 +154,16 @@ fn health_names_a_data_group_whose_replicas_are_all_empty() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("all.backup").display().to_string();
     repeat(&cluster, &format!("backup save {file}"));
-    cluster.kill(4);
-    fs::remove_dir_all(cluster.data(4)).unwrap();
-    cluster.start(4);
+    lose_disk(&mut cluster, 4);
+    let waits = |node| cluster.log(node).contains("does not repair node 4 yet, because group 2");
+    wait_until(TIMEOUT, "the leader's decision", || (1..=3).any(waits));
     wait_until(TIMEOUT, "the advice", || {
         let report = Operator::new([cluster.address(1)], TIMEOUT).groups_health().ok().flatten();
-        let advice = "There is no quorum in group 2. All replicas are empty.";
+        let advice = "There is no quorum in group 2. No member runs with its data.";
         report.is_some_and(|(_, it)| it.problems.iter().any(|it| it.message.contains(advice)))
     });
     repeat(&cluster, &format!("shard recover 2 {file} --yes-i-know-that-writes-may-be-lost"));
-    repeat(&cluster, "health");
+    repeat(&cluster, "health --all-members");
 }
 
 #[test]

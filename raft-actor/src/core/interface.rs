@@ -219,6 +219,9 @@ pub enum Input {
     /// These nodes run the data groups of a sharded cluster.
     #[doc(hidden)]
     DataNodes { nodes: BTreeSet<NodeId> },
+    /// No data group needs the former disk of this node, which has returned empty.
+    #[doc(hidden)]
+    AllowRepair { node: NodeId },
     /// This node can't stop until these nodes have successors. Repeat this while it waits.
     #[doc(hidden)]
     Absent { nodes: BTreeSet<NodeId> },

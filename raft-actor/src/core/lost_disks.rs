@@ -12,6 +12,7 @@
 //!
 //! Only a node that sends no genesis is repaired: its own log does not list it as a member with this disk.
 //! Any other directory stays rejected, because it may be an old copy, or belong to a second cluster.
+//! So group 0 of a sharded cluster waits until the data groups can do without the former disk.
 //!
 //! # Members that have missed a repair
 //!
@@ -21,7 +22,7 @@
 //! requests. The member still counts none of its votes and acknowledgements, because its own membership is
 //! outdated.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use super::{interface::Effect, progress::Progress, state::Raft};
 use crate::{
@@ -66,17 +67,39 @@ impl Raft {
         replies.is_some_and(|(_, last)| self.now.since(last) < self.config.election_timeout_max)
     }
 
+    fn has_lost_disk(&self, peer: &Progress) -> bool {
+        peer.only_empty.is_some_and(|(first, last)| {
+            last.since(first) >= self.repair_wait() && self.now.since(last) < self.config.election_timeout_max
+        })
+    }
+
+    pub(super) fn empty_data_nodes(&self) -> BTreeSet<NodeId> {
+        let peer = |node: &NodeId| self.leadership()?.peers.get(node);
+        self.data_nodes
+            .iter()
+            .copied()
+            .filter(|it| peer(it).is_some_and(|it| self.has_lost_disk(it)))
+            .collect()
+    }
+
+    pub(super) fn allow_repair(&mut self, node: NodeId) {
+        let now = self.now;
+        if let Some(peer) = self.leadership_mut().and_then(|it| it.peers.get_mut(&node)) {
+            peer.repair_allowed = Some(now);
+        }
+    }
+
     /// Takes step 1 or 2 for one member, if this node leads and can change the members.
     pub(super) fn repair_lost_disk(&mut self) {
         let Some(leadership) = self.leadership() else { return };
-        let timeout = self.config.election_timeout_max;
-        let is_lost = |peer: &Progress| {
-            peer.only_empty.is_some_and(|(first, last)| {
-                last.since(first) >= self.repair_wait() && self.now.since(last) < timeout
-            })
+        let is_allowed = |node: &NodeId, peer: &Progress| {
+            let is_recent = |time| self.now.since(time) < self.config.election_timeout_max;
+            !self.data_nodes.contains(node) || peer.repair_allowed.is_some_and(is_recent)
         };
         let (log_id, members) = self.log.membership();
-        let lost = leadership.peers.iter().find(|(node, peer)| is_lost(peer) && members.contains(**node));
+        let lost = leadership.peers.iter().find(|(node, peer)| {
+            self.has_lost_disk(peer) && members.contains(**node) && is_allowed(node, peer)
+        });
         let Some((&node, _)) = lost else { return };
         if log_id.index > self.commit_index || self.check_can_change().is_err() {
             return;

@@ -83,6 +83,8 @@ pub(super) struct Progress {
     last_reply: Option<Time>,
     /// The first and the last time since that reply at which an empty node with the peer's id has replied.
     pub(super) only_empty: Option<(Time, Time)>,
+    /// When the data groups last allowed the repair of that node.
+    pub(super) repair_allowed: Option<Time>,
     pub(super) activity: Activity,
     /// Whether the link to the peer has broken since that reply.
     pub(super) is_disconnected: bool,

@@ -587,6 +587,7 @@ impl Raft {
             spares: self.spares().into_iter().collect(),
             vacant_nodes: self.vacant_nodes().into_iter().collect(),
             stuck_peers: peers.clone().map(|(peer, _)| *peer).filter(|peer| self.is_dead(*peer)).collect(),
+            empty_peers: self.empty_data_nodes(),
             wanted_voters: self.wanted_voters(),
             role: self.role(),
             term: self.term(),

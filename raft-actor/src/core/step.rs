@@ -124,6 +124,7 @@ impl Raft {
             Input::Stopping => self.announce_stop(),
             Input::DataNodes { nodes } => self.data_nodes = nodes,
             Input::Absent { nodes } => self.report_absent(nodes),
+            Input::AllowRepair { node } => self.allow_repair(node),
             Input::Stuck { nodes } => self.report_stuck(nodes),
             Input::TakeOver { old, new, address } => self.take_over(old, new, address),
         }

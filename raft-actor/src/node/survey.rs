@@ -191,7 +191,12 @@ pub(crate) struct Responses {
 }
 
 impl Responses {
-    pub(super) fn statuses(&self, group: GroupId) -> impl Iterator<Item = &Status> {
+    /// Returns the response of each process with this id.
+    pub(crate) fn of_node(&self, node: NodeId) -> impl Iterator<Item = &Evidence> {
+        self.nodes.iter().filter(move |it| it.0 == node).map(|it| &it.1)
+    }
+
+    pub(crate) fn statuses(&self, group: GroupId) -> impl Iterator<Item = &Status> {
         self.nodes.iter().filter_map(move |(node, it)| it.groups.get(&group).filter(|it| it.id == *node))
     }
 

@@ -31,6 +31,8 @@ pub(super) struct ShardExtension {
     source: Weak<Router>,
     /// A stopped node must release its files.
     storage: Weak<dyn GroupStorage>,
+    /// Whether the node has started without the files of any data group.
+    began_empty: bool,
 }
 
 impl ShardExtension {
@@ -39,9 +41,11 @@ impl ShardExtension {
         groups: &Groups,
         source: Weak<Router>,
         storage: Weak<dyn GroupStorage>,
+        began_empty: bool,
     ) -> (Arc<ShardExtension>, mpsc::Receiver<Envelope>) {
         let (mailbox, messages) = mpsc::channel(SHARD_MESSAGES_MAX);
-        let extension = Arc::new(ShardExtension { mailbox, layout: Watch::default(), source, storage });
+        let extension =
+            Arc::new(ShardExtension { mailbox, layout: Watch::default(), source, storage, began_empty });
         groups.set_extension(extension.clone());
         (extension, messages)
     }
@@ -89,6 +93,7 @@ impl Extension for ShardExtension {
     fn evidence(&self) -> Evidence {
         let (layout, alarm): (Arc<ShardLayout>, Option<Alarm>) = self.layout.get();
         Evidence {
+            lacks_data_groups: self.began_empty && layout.members.is_empty(),
             layout: Some(Arc::unwrap_or_clone(layout)),
             alarms: Vec::from_iter(alarm),
             ..Evidence::default()

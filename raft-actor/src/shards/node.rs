@@ -10,6 +10,7 @@ use super::{
     backup::ShardedBackup,
     balance, concurrent,
     data_group::{Shards, write_prefix},
+    empty_nodes::{allow_repairs, lacks_data_groups},
     extension::ShardExtension,
     map::{
         FEW_GROUPS_MAX, GROUPS_MAX, MapChange, MapCommand, MapError, MapMachine, SHARDS_MAX, ShardMap,
@@ -426,6 +427,7 @@ impl Parts {
             }
             opened => opened,
         }?;
+        let is_empty = config.self_repair && lacks_data_groups(&groups, storage.clone()).await;
         if let Some(file) = backup.clone() {
             let version: u32 = allowed_version(application, &config);
             builder = builder.restore_as(file, Arc::new(move |file| first_map(application, file, version)));
@@ -441,11 +443,15 @@ impl Parts {
 
         let router = Arc::new(Router::new(application, groups.clone(), config, map_node.clone()));
         let (extension, messages) =
-            ShardExtension::attach(&groups, Arc::downgrade(&router), Arc::downgrade(&storage));
+            ShardExtension::attach(&groups, Arc::downgrade(&router), Arc::downgrade(&storage), is_empty);
         let restorer: Arc<Router> = router.clone();
         map_node.while_leading_inline("restore", move |leading| {
             restore_cluster(restorer.clone(), leading, backup.clone())
         });
+        if router.config.self_repair {
+            let router: Arc<Router> = router.clone();
+            map_node.while_leading_inline("empty nodes", move |_| allow_repairs(router.clone()));
+        }
         if router.config.voters > 0 {
             let router: Arc<Router> = router.clone();
             map_node.while_leading_inline("successors", move |_| lead_successions(router.clone()));

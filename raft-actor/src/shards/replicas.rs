@@ -56,7 +56,7 @@ pub(super) async fn follow_map(router: Arc<Router>, extension: Arc<ShardExtensio
             Ok(map) => {
                 router.peers.follow(&map);
                 extension.follow(&map);
-                if router.config.voters > 0 {
+                if router.config.self_repair {
                     router.map_node.set_data_nodes(map.data_nodes());
                 }
                 router.map.set(Arc::new(map));

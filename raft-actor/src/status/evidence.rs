@@ -19,6 +19,9 @@ pub struct Evidence {
     #[doc(hidden)]
     #[serde(skip)]
     pub omits_groups: bool,
+    /// Whether a sharded node has started without the files of any data group, and has no shard map yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) lacks_data_groups: bool,
     /// Problems outside of Raft.
     pub alarms: Vec<Alarm>,
     /// Risks that an operator may have chosen, so the cluster stays healthy. Each has a name and a message,

@@ -19,6 +19,7 @@ use raft_actor::{
     },
     runtime::{Affinity, Runtime, sleep},
     shards::shard_of,
+    status::Evidence,
     storage::{GroupStorage, StorageError, Storages},
     transport::{Inbox, PeerLink, Transport, TransportError},
 };
@@ -237,6 +238,11 @@ impl Transport for Machine {
         self.check(peer, address).map(|()| link)
     }
 
+    async fn evidence(&self, peer: NodeId, address: &str) -> Result<Evidence, TransportError> {
+        self.check(peer, address)?;
+        self.network.transport(NodeId(self.number)).evidence(peer, &self.route(peer, address)).await
+    }
+
     async fn connect_for_elections(
         &self,
         peer: NodeId,
@@ -255,6 +261,10 @@ impl GroupStorage for Machine {
         }
         let (log, snapshots) = self.directory(group);
         Ok(Storages { log: Box::new(log), snapshots: Box::new(snapshots) })
+    }
+
+    fn stored_groups(&self) -> Result<Vec<GroupId>, StorageError> {
+        Ok(self.volume.lock().unwrap().keys().copied().collect())
     }
 
     fn remove(&self, group: GroupId) -> Result<(), StorageError> {

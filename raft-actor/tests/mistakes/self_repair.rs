@@ -5,7 +5,7 @@ use raft_actor::{GroupId, Membership, MembershipChange, NodeId, events::EventKin
 
 use super::{
     machine::Process,
-    site::{MACHINES, Site, plain, plain_and_sharded},
+    site::{MACHINES, Site, plain, plain_and_sharded, sharded},
 };
 
 const ALL: [u64; 3] = [1, 2, 3];
@@ -210,6 +210,48 @@ fn nothing_heals_without_a_quorum_of_the_other_voters() {
         site.start(&[1]).await;
         site.await_health().await;
         site.assert_serve(&ALL).await;
+    });
+}
+
+/// Nodes 4 and 5 are a minority of group 0, but group 1 needs them.
+async fn shrink_group_1(site: &Site, removed: &[u64]) {
+    let size = 5 - removed.len() as u64;
+    let has_size = |members: &Membership| serde_json::json!(members)["plan"]["size"] == size;
+    site.change(GroupId(1), MembershipChange::want_voters(size), has_size).await;
+    for node in removed.iter().copied().map(NodeId) {
+        site.change(GroupId(1), MembershipChange::new().remove(node), |it| !it.contains(node)).await;
+    }
+    site.sleep(1000).await;
+    site.turn_self_repair_on().await;
+}
+
+#[test]
+fn volumes_that_a_data_group_needs_may_return_late() {
+    for removed in [&ALL[1..], &ALL] {
+        sharded(&[1, 2, 3, 4, 5], async |site| {
+            shrink_group_1(&site, removed).await;
+            let mut volumes = site.unmount(&[4, 5]);
+            site.start(&[4, 5]).await;
+            site.sleep(60_000).await;
+            assert!(!site.health().await.is_healthy() && site.write(1, 1).await);
+            // With three voters, one volume restores the quorum, and the other node heals.
+            volumes.retain(|node, _| *node == 4 || removed == ALL);
+            site.mount(volumes).await;
+            site.await_health().await;
+            site.assert_serve(&[1, 4, 5]).await;
+        });
+    }
+}
+
+#[test]
+fn nodes_that_have_lost_only_group_0_heal_although_a_data_group_waits_for_them() {
+    sharded(&[1, 2, 3, 4, 5], async |site| {
+        shrink_group_1(&site, &[2, 3]).await;
+        let mut volumes = site.unmount(&[4, 5]);
+        volumes.values_mut().for_each(|volume| drop(volume.remove(&GroupId(0))));
+        site.mount(volumes).await;
+        site.await_health().await;
+        site.assert_serve(&[1, 4, 5]).await;
     });
 }
 

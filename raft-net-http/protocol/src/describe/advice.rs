@@ -180,11 +180,12 @@ pub(crate) fn for_quorum(group: &GroupHealth) -> Option<String> {
     })
 }
 
-/// For a data group whose replicas all run, but wait for a leader to add them.
+/// For a data group whose members all respond, but are empty or rejected.
 pub(crate) fn for_empty_group(group: &GroupHealth) -> Option<String> {
-    (group.members.voters().is_empty() && group.problems.is_empty()).then(|| {
-        "All replicas are empty. Check that their volumes are mounted. If the data is lost, restore the \
-         shards from a backup with `raftctl shard recover`."
+    let is_rejected = |cause: &Cause| matches!(cause, Cause::LostData | Cause::Rejected);
+    (group.members.voters().is_empty() && group.problems.values().all(is_rejected)).then(|| {
+        "No member runs with its data. Check that the volumes are mounted. If the data is lost, restore \
+         the shards from a backup with `raftctl shard recover`."
             .to_owned()
     })
 }

@@ -84,6 +84,10 @@ impl GroupStorage for Separate {
         self.disks.separate().remove(&group);
         Ok(())
     }
+
+    fn stored_groups(&self) -> Result<Vec<GroupId>, StorageError> {
+        Ok(self.disks.separate().keys().copied().collect())
+    }
 }
 
 /// Reports the calls of each group to the monitor of that group.
@@ -96,6 +100,10 @@ impl GroupStorage for MonitoredGroups {
 
     fn remove(&self, group: GroupId) -> Result<(), StorageError> {
         self.0.remove(group)
+    }
+
+    fn stored_groups(&self) -> Result<Vec<GroupId>, StorageError> {
+        self.0.stored_groups()
     }
 
     fn protect_replicas(&self, unused: &[GroupId]) {

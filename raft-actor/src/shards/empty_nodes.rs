@@ -1,0 +1,69 @@
+//! Decides when group 0 may repair a node that has returned without its data groups.
+//!
+//! The node may only lack its volume. After the repair, group 0 rejects that volume, so the data groups on it
+//! never start again. The repair therefore waits while one of them has no leader.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use super::{MAP_GROUP, ShardMap, routing::Router};
+use crate::{
+    groups::Groups,
+    node::{AnyNode, Responses},
+    runtime::{on_worker, sleep},
+    status::{Evidence, Status},
+    storage::GroupStorage,
+    types::{GroupId, NodeId, Role},
+};
+
+const CHECK_EVERY: Duration = Duration::from_millis(500);
+
+/// Returns false if the storage can't tell.
+pub(super) async fn lacks_data_groups(groups: &Groups, storage: Arc<dyn GroupStorage>) -> bool {
+    let stored = on_worker(groups.runtime(), "storage", move || storage.stored_groups()).await;
+    stored.and_then(Result::ok).is_some_and(|stored| stored.iter().all(|group| *group == MAP_GROUP))
+}
+
+/// The task of the map's leader.
+pub(super) async fn allow_repairs(router: Arc<Router>) {
+    let mut reported: BTreeSet<NodeId> = BTreeSet::new();
+    loop {
+        sleep(router.runtime(), CHECK_EVERY).await;
+        let Status { empty_peers, addresses, .. } = router.map_node.status().await;
+        reported.retain(|node| empty_peers.contains(node));
+        if empty_peers.is_empty() {
+            continue;
+        }
+        let others = router.groups.survey(&router.config).with_members(addresses).ask().await;
+        let (own, map) = (router.groups.evidence().await, router.map.get());
+        for node in empty_peers {
+            let Some(group) = group_in_need(node, &map, &own, &others) else {
+                router.map_node.allow_repair(node);
+                continue;
+            };
+            if reported.insert(node) {
+                let action = format!(
+                    "does not repair node {node} yet, because group {group} has no leader and may need its \
+                     volume"
+                );
+                tracing::warn!(node = %router.groups.id(), "self-repair: this node {action}");
+                router.map_node.publish_self_repair(action);
+            }
+        }
+    }
+}
+
+/// Returns a data group that may need the former volume of a node.
+fn group_in_need(node: NodeId, map: &ShardMap, own: &Evidence, others: &Responses) -> Option<GroupId> {
+    let mut processes = others.of_node(node).peekable();
+    let may_lack_volume = match processes.peek() {
+        // A node that has lost only group 0 needs the repair before it can start its data groups.
+        Some(_) => processes.any(|it| it.lacks_data_groups),
+        // If no node responds, the transport has no surveys.
+        None => others.statuses(MAP_GROUP).next().is_some(),
+    };
+    let leads = |status: &Status| status.role == Role::Leader;
+    let has_leader = |id: &GroupId| others.statuses(*id).chain(own.groups.get(id)).any(leads);
+    // A group that has never had a leader has no data, and may need the node for its first election.
+    let groups = map.groups.iter().filter(|(_, it)| it.members.contains(&node) && it.members_index.is_some());
+    groups.map(|(id, _)| *id).find(|id| may_lack_volume && !has_leader(id))
+}
