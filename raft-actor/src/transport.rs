@@ -56,10 +56,12 @@ pub trait Transport: Send + Sync + 'static {
     ///
     /// The default implementation fails, so such a repair waits for an operator.
     async fn evidence(&self, peer: NodeId, address: &str) -> Result<Evidence, TransportError> {
-        let source = "the transport does not implement `Transport::evidence`".into();
+        let source = NO_EVIDENCE.into();
         Err(TransportError::Unreachable { peer, address: address.to_owned(), source })
     }
 }
+
+pub(crate) const NO_EVIDENCE: &str = "the transport does not implement `Transport::evidence`";
 
 /// An open connection to one peer.
 #[async_trait]

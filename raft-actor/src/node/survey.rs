@@ -14,7 +14,7 @@ use crate::{
     snapshot::LOWER_HALF,
     status::{Evidence, Status},
     storage::StorageError,
-    transport::{Transport, TransportError},
+    transport::{NO_EVIDENCE, Transport, TransportError},
     types::{GroupId, NodeId, Role},
 };
 
@@ -191,6 +191,11 @@ pub(crate) struct Responses {
 }
 
 impl Responses {
+    /// Returns whether the transport can't ask any node.
+    pub(crate) fn is_unsupported(&self) -> bool {
+        self.errors.values().any(|error| error.contains(NO_EVIDENCE))
+    }
+
     /// Returns the response of each process with this id.
     pub(crate) fn of_node(&self, node: NodeId) -> impl Iterator<Item = &Evidence> {
         self.nodes.iter().filter(move |it| it.0 == node).map(|it| &it.1)

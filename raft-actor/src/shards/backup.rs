@@ -41,6 +41,8 @@ pub(super) struct Progress {
     consistency: Consistency,
     /// The nodes whose last request has failed. They come last, because each could cost a timeout per shard.
     failed: BTreeSet<NodeId>,
+    /// Those that have cost a timeout. The router forgets one of them while it waits for the next.
+    silent: BTreeSet<NodeId>,
 }
 
 impl ShardedBackup {
@@ -52,7 +54,12 @@ impl ShardedBackup {
         let (header, shards): (Header, u32) = source.header(cluster_id).await?;
         let writer: ShardWriter = ShardWriter::new(&header, shards)
             .map_err(|error| ReadError::Rejected { reason: error.to_string() })?;
-        let progress: Progress = Progress { id: header.snapshot.id, consistency, failed: BTreeSet::new() };
+        let progress: Progress = Progress {
+            id: header.snapshot.id,
+            consistency,
+            failed: BTreeSet::new(),
+            silent: BTreeSet::new(),
+        };
         Ok(ShardedBackup { source, progress, unread: 0..shards, writer: Some(writer) })
     }
 
@@ -180,7 +187,8 @@ impl Search<'_> {
         members.sort_by_key(|node| self.progress.failed.contains(node));
         let (mut newest, mut problems): (Option<Found>, Vec<String>) = (None, Vec::new());
         for node in members {
-            if newest > Some(Found::NotOpened) && self.router.peers.is_unresponsive(node) {
+            let is_silent = self.progress.silent.contains(&node) || self.router.peers.is_unresponsive(node);
+            if newest > Some(Found::NotOpened) && is_silent {
                 continue;
             }
             let found: Result<Found, String> =
@@ -199,11 +207,16 @@ impl Search<'_> {
                     Err(WriteError::Stopped) if self.router.peers.is_closed() => {
                         return Err("this node is stopping".to_owned());
                     }
+                    timeout @ Err(WriteError::Unknown) => {
+                        self.progress.silent.insert(node);
+                        Err(problem(timeout))
+                    }
                     other => Err(problem(other)),
                 };
             match found {
                 Ok(found) => {
                     self.progress.failed.remove(&node);
+                    self.progress.silent.remove(&node);
                     newest = newest.max(Some(found));
                     if !self.is_stale() {
                         break;

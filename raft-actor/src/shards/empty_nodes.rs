@@ -54,13 +54,14 @@ pub(super) async fn allow_repairs(router: Arc<Router>) {
 
 /// Returns a data group that may need the former volume of a node.
 fn group_in_need(node: NodeId, map: &ShardMap, own: &Evidence, others: &Responses) -> Option<GroupId> {
-    let mut processes = others.of_node(node).peekable();
-    let may_lack_volume = match processes.peek() {
-        // A node that has lost only group 0 needs the repair before it can start its data groups.
-        Some(_) => processes.any(|it| it.lacks_data_groups),
-        // If no node responds, the transport has no surveys.
-        None => others.statuses(MAP_GROUP).next().is_some(),
+    let recorded = own.groups.get(&MAP_GROUP).map(|it| it.membership.incarnation(node));
+    // Such a node needs the repair before it can start its data groups.
+    let lacks_only_map = |process: &Evidence| {
+        !process.lacks_data_groups
+            && process.groups.get(&MAP_GROUP).is_some_and(|it| Some(it.incarnation) != recorded)
+            && process.layout.is_some()
     };
+    let may_lack_volume = !others.is_unsupported() && !others.of_node(node).any(lacks_only_map);
     let leads = |status: &Status| status.role == Role::Leader;
     let has_leader = |id: &GroupId| others.statuses(*id).chain(own.groups.get(id)).any(leads);
     // A group that has never had a leader has no data, and may need the node for its first election.

@@ -337,7 +337,7 @@ impl ShardMap {
         let no_target = || {
             format!(
                 "no other group can take the shards of group {lost}; start one with `raftctl shard join \
-                 --no-wait`"
+                 --no-wait`, on nodes in which `raftctl health` finds no problem"
             )
         };
         if counts.is_empty() {

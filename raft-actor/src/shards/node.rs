@@ -427,7 +427,7 @@ impl Parts {
             }
             opened => opened,
         }?;
-        let is_empty = config.self_repair && lacks_data_groups(&groups, storage.clone()).await;
+        let is_empty = lacks_data_groups(&groups, storage.clone()).await;
         if let Some(file) = backup.clone() {
             let version: u32 = allowed_version(application, &config);
             builder = builder.restore_as(file, Arc::new(move |file| first_map(application, file, version)));

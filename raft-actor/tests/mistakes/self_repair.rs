@@ -231,8 +231,10 @@ fn volumes_that_a_data_group_needs_may_return_late() {
         sharded(&[1, 2, 3, 4, 5], async |site| {
             shrink_group_1(&site, removed).await;
             let mut volumes = site.unmount(&[4, 5]);
+            site.machine(4).self_repair = false;
             site.start(&[4, 5]).await;
             site.sleep(60_000).await;
+            site.machine(4).self_repair = true;
             assert!(!site.health().await.is_healthy() && site.write(1, 1).await);
             // With three voters, one volume restores the quorum, and the other node heals.
             volumes.retain(|node, _| *node == 4 || removed == ALL);
@@ -241,6 +243,26 @@ fn volumes_that_a_data_group_needs_may_return_late() {
             site.assert_serve(&[1, 4, 5]).await;
         });
     }
+}
+
+#[test]
+fn the_repair_also_waits_if_no_node_responds_to_the_leader() {
+    sharded(&[1], async |site| {
+        site.add(2).await;
+        let (one, two, new) = (NodeId(1), NodeId(2), MembershipChange::new);
+        site.change(GroupId(0), new().demote(two), |it| !it.is_voter(two)).await;
+        site.change(GroupId(1), new().remove(one), |it| !it.contains(one)).await;
+        site.turn_self_repair_on().await;
+        let volume = site.unmount(&[2]);
+        for round in 0..10 {
+            site.start(&[2]).await;
+            site.sleep(8000 + 70 * round).await;
+            site.stop(&[2]);
+            site.sleep(3000).await;
+        }
+        site.mount(volume).await;
+        site.assert_serve(&[1, 2]).await;
+    });
 }
 
 #[test]

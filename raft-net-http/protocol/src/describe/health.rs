@@ -230,7 +230,14 @@ fn finding(
         true => (" has no vote, and", advice::for_learner(cause, node, replacement, is_sharded)),
         false => ("", advice::for_node(cause, node, replacement)),
     };
-    let message = format!("Node {node}{place} {}{detail}. {advice}", phrases(cause).0);
+    let mut message = format!("Node {node}{place} {}{detail}. {advice}", phrases(cause).0);
+    let is_needed = is_sharded && leader.is_some() && matches!(replacement, Replacement::Impossible);
+    if is_needed
+        && cause == Cause::LostData
+        && status(&MAP_GROUP).is_some_and(|it| it.last_log_id.index.0 > 1)
+    {
+        message += " If this is its former volume, don't empty it, but follow \"A lost disk\" in the book.";
+    }
     Finding::new(cause.name(), vec![node], &message)
 }
 
