@@ -124,6 +124,24 @@ fn the_voters_stay_while_a_quorum_of_them_has_full_disks() {
 }
 
 #[test]
+fn a_dead_voter_stays_if_the_spare_returns_while_a_second_disk_is_full() {
+    simulate(1, async |simulator| {
+        let (mut test, spare) = with_spare(simulator, SECOND * 20).await;
+        let (first, second) = (test.follower(0), test.follower(1));
+        let disks = [move_to_disk(&mut test, first).await, move_to_disk(&mut test, second).await];
+        test.crash(spare);
+        for ((_, free), commits) in disks.iter().zip([true, false]) {
+            *free.lock().unwrap() = 0;
+            assert_eq!(test.cluster.node(test.first_leader).write(0).await.is_ok(), commits);
+            test.cluster.sleep(SECOND * 40).await;
+        }
+        test.boot(spare).await;
+        test.cluster.sleep(SECOND * 10).await;
+        assert!(!votes(&test, spare).await);
+    });
+}
+
+#[test]
 fn a_replica_that_has_restarted_since_the_last_comparison_is_no_stand_in() {
     simulate(1, async |simulator| {
         let mut test = Test::start(simulator, 3, |_| ()).await;
