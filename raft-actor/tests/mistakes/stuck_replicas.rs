@@ -153,6 +153,14 @@ fn the_replica_that_recovers_last_from_a_common_fault_keeps_its_place() {
         site.ask_to_join(4, 1).await.unwrap();
         site.sleep(30_000).await;
         let leader = site.status(1, GroupId(site.is_sharded.into())).await.unwrap().leader.unwrap();
+        // A slow leader of the other data group would not respond to the write.
+        for group in site.groups().skip(2) {
+            let old = site.status(1, group).await.unwrap().leader.unwrap();
+            let transfer = site
+                .call(old.0, async move |it| it.replicas()[&group].transfer_leadership(Some(leader)).await);
+            transfer.await.unwrap().unwrap();
+        }
+        site.sleep(1000).await;
         let followers = ALL.into_iter().filter(|id| NodeId(*id) != leader);
         for (id, time) in followers.zip([50, 60].map(Duration::from_secs)) {
             site.machine(id).tasks.set_work_time(time..=time);
