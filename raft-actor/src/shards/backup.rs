@@ -41,7 +41,7 @@ pub(super) struct Progress {
     consistency: Consistency,
     /// The nodes whose last request has failed. They come last, because each could cost a timeout per shard.
     failed: BTreeSet<NodeId>,
-    /// Those that have cost a timeout. The router forgets one of them while it waits for the next.
+    /// The nodes that have cost a timeout. The router forgets one of them while it waits for the next.
     silent: BTreeSet<NodeId>,
 }
 

@@ -55,7 +55,7 @@ pub(super) async fn allow_repairs(router: Arc<Router>) {
 /// Returns a data group that may need the former volume of a node.
 fn group_in_need(node: NodeId, map: &ShardMap, own: &Evidence, others: &Responses) -> Option<GroupId> {
     let recorded = own.groups.get(&MAP_GROUP).map(|it| it.membership.incarnation(node));
-    // Such a node needs the repair before it can start its data groups.
+    // A node that has lost only group 0 needs the repair before it can start its data groups.
     let lacks_only_map = |process: &Evidence| {
         !process.lacks_data_groups
             && process.groups.get(&MAP_GROUP).is_some_and(|it| Some(it.incarnation) != recorded)
