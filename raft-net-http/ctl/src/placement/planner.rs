@@ -189,12 +189,7 @@ fn drain(layout: &Layout, drained: &BTreeSet<NodeId>, goal: &Goal) -> Result<Pla
     }
     check_placeholders(layout, drained)?;
 
-    let mut staying: BTreeSet<NodeId> = &layout.nodes() - drained;
-    if let Goal::Resize { .. } = goal {
-        // Priority 0 marks a node that should get no vote.
-        let votes = |node: &NodeId| layout.groups.values().any(|group| group.voters.contains(node));
-        staying.retain(|node| layout.map_group().priority(*node) > 0 || votes(node));
-    }
+    let staying: BTreeSet<NodeId> = possible_voters(layout, drained, goal);
     let nodes: BTreeSet<NodeId> =
         staying.iter().copied().filter(|it| !layout.unfit.contains_key(it)).collect();
     let kept = |group: &Group| group.voters.iter().copied().filter(|node| !leaves(node)).collect();
@@ -234,6 +229,19 @@ fn drain(layout: &Layout, drained: &BTreeSet<NodeId>, goal: &Goal) -> Result<Pla
         plan.steps.extend(has_work.then_some(Step::MoveReplicas { group, moves, remove }));
     }
     Ok(plan)
+}
+
+/// Priority 0 marks a learner that should get no vote. A drain uses such nodes only if a group needs them.
+fn possible_voters(layout: &Layout, drained: &BTreeSet<NodeId>, goal: &Goal) -> BTreeSet<NodeId> {
+    let all = &layout.nodes() - drained;
+    let votes = |node: &NodeId| layout.groups.values().any(|group| group.voters.contains(node));
+    let mut preferred = all.clone();
+    preferred.retain(|node| layout.map_group().priority(*node) > 0 || votes(node));
+    let suffice = layout.groups.values().all(|group| {
+        let can_vote = |node: &&NodeId| group.voters.contains(node) || !layout.unfit.contains_key(node);
+        preferred.iter().filter(can_vote).count() >= group.size()
+    });
+    if suffice || matches!(goal, Goal::Resize { .. }) { preferred } else { all }
 }
 
 fn rebuild(layout: &Layout, nodes: &BTreeSet<NodeId>) -> Result<Plan, Refusal> {

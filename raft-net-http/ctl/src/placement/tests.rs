@@ -447,3 +447,16 @@ fn resize_refuses_older_leaders_nodes_with_priority_zero_and_the_loss_of_a_quoru
     model.down = [1, 2].map(NodeId).into();
     assert!(refusal(&model, 3, &[4, 5]).ends_with("start or remove nodes 1, 2"));
 }
+
+#[test]
+fn a_drain_gives_a_learner_with_priority_zero_a_vote_only_if_no_other_node_can_take_it() {
+    for (down, voters) in [(None, [1, 2, 5]), (Some(2), [1, 2, 5]), (Some(5), [1, 2, 4])] {
+        let mut model = five_nodes();
+        model.groups.insert(MAP_GROUP, model.groups[&MAP_GROUP].clone().with_priority(NodeId(4), 0).unwrap());
+        model.down.extend(down.map(NodeId));
+        model.finish(&Goal::Drain([NodeId(3)].into()), &mut Random(1));
+        for (id, members) in &model.groups {
+            assert_eq!(members.voters(), BTreeSet::from(voters.map(NodeId)), "group {id}, {down:?} is down");
+        }
+    }
+}
