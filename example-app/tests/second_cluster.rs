@@ -68,6 +68,25 @@ fn the_first_node_does_not_serve_after_it_has_lost_its_disk() {
 }
 
 #[test]
+fn health_names_the_steps_for_a_former_volume_that_costs_the_quorum() {
+    let mut cluster = grown();
+    let former = cluster.data(3).with_extension("former");
+    cluster.kill(3);
+    fs::rename(cluster.data(3), &former).unwrap();
+    write(&cluster, 1);
+    run(&cluster, &["member", "remove", "3"]);
+    cluster.start(3);
+    run(&cluster, &["member", "add", "3", &cluster.address(3)]);
+    wait_for_voters(&cluster, 1, &[1, 2, 3]);
+    cluster.kill(2);
+    cluster.kill(3);
+    fs::remove_dir_all(cluster.data(3)).unwrap();
+    fs::rename(&former, cluster.data(3)).unwrap();
+    cluster.start(3);
+    fails_with(&cluster, 1, "If this is its former volume, don't empty it");
+}
+
+#[test]
 fn the_leader_of_another_cluster_does_not_count_as_added() {
     let (cluster, mut other) = (Cluster::started(PROGRAM, 1), Cluster::new(PROGRAM, 2));
     let (address, data) = (other.address(2), other.data(2).display().to_string());

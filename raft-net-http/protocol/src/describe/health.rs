@@ -231,8 +231,7 @@ fn finding(
         false => ("", advice::for_node(cause, node, replacement)),
     };
     let mut message = format!("Node {node}{place} {}{detail}. {advice}", phrases(cause).0);
-    let is_needed = is_sharded && leader.is_some() && matches!(replacement, Replacement::Impossible);
-    if is_needed
+    if matches!(replacement, Replacement::Impossible)
         && cause == Cause::LostData
         && status(&MAP_GROUP).is_some_and(|it| it.last_log_id.index.0 > 1)
     {
