@@ -135,10 +135,16 @@ impl Torture {
         node: usize,
         effect: impl Fn(&mut Torture) -> Result<T>,
     ) -> Result<Option<T>> {
-        let effect = self.wait(what, |it| match effect(it) {
+        let attempt = |it: &mut Torture| match effect(it) {
             Err(_) if it.is_idle(node).unwrap_or(false) => Ok(None),
             result => result.map(Some),
+        };
+        // strace stops the node at each read of its log, so the start has a timeout of its own.
+        let logged = self.cluster.processes.log(node).len();
+        let during_start = self.wait("supervisor: a traced start", |it| {
+            attempt(it).map(Some).or_else(|_| it.check_logged(node, logged, "is ready").map(|()| None))
         })?;
+        let effect = during_start.map_or_else(|| self.wait(what, attempt), Ok)?;
         if effect.is_none() {
             println!("         the spare has replaced node {node} before the fault");
             self.stop(node, "KILL")?;

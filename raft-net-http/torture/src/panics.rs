@@ -1,6 +1,6 @@
 //! Sends commands on which `apply` panics, and then upgrades the nodes to a build that applies them.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use raft_service::{ClientConfig, connect, connect_sharded, raft_actor::ClientError};
 use tokio::runtime;
@@ -18,16 +18,21 @@ impl Torture {
         // Only one node lacks the data groups, but after a takeover that can be any node.
         let node = if self.wait("availability: the members", |it| it.is_idle(1))? { 2 } else { 1 };
         let before = self.panics_by_group(node);
-        for (earlier, key) in KEYS[..3].iter().enumerate() {
+        let mut allowed = 0;
+        for key in &KEYS[..3] {
+            let began = Instant::now();
             let poison = Command::Poison { key: (*key).to_owned(), build: self.cluster.build };
             self.expect_refusal(&poison)?;
             self.await_writes()?;
             self.wait("panics: the recovery", |it| it.is_writable())?;
             self.expect_refusal(&poison)?;
+            // A group refuses an identical command for only a minute, and a slow recovery can take longer.
+            let elapsed = began.elapsed();
+            allowed += if elapsed < Duration::from_secs(60) { 1 } else { 2 };
             // A shard may have moved meanwhile, and its new group knows nothing of the command.
             let after = self.panics_by_group(node);
-            if after.iter().zip(&before).any(|(after, before)| *after > before + earlier + 1) {
-                return Err("panics: a repeated command has caused another one".into());
+            if after.iter().zip(&before).any(|(after, before)| *after > before + allowed) {
+                return Err(format!("panics: a repeat within {elapsed:?} has caused another one").into());
             }
             self.pause(Duration::from_secs(10))?;
         }
