@@ -18,14 +18,15 @@ cargo_test() {
     grep -q 'ok.*\. [1-9][0-9]* passed' "$scratch/tests.log" || fail "no test has run: cargo test $*"
 }
 
-# in_pool FILTERSET: runs tests of all slow targets in one pool, and prints the time of each. They mostly wait,
-# so the pool has more threads than cores. It fails if the filter selects no test.
+# in_pool FILTERSET [THREADS]: runs tests of all slow targets in one pool, and prints the time of each. They mostly
+# wait, so the default is more threads than cores. It fails if the filter selects no test.
 in_pool() {
     need_nextest
     # With `--package`, the dependencies would get other features, and cargo would build them again.
     GIT_DIR=$scratch/none cargo nextest run --workspace --locked "${slow_targets[@]}" \
         --config-file .ci/nextest.toml --config "target.'cfg(unix)'.runner = '$PWD/.ci/sudo-if-needed'" \
-        --color never --run-ignored all --test-threads $((3 * $(nproc))) --filterset "$1" 2>&1 | tee "$scratch/pool.log"
+        --color never --run-ignored all --test-threads "${2:-$((3 * $(nproc)))}" --filterset "$1" 2>&1 |
+        tee "$scratch/pool.log"
 }
 
 # files_with_tests PATHSPECS...
@@ -89,7 +90,8 @@ step_longest_tests() {
     need_program strace strace
     need_rclone
     need_releases "$baseline"
-    with_releases in_pool "($longest) and not $older_upgrades"
+    # These clusters run under load. With less CPU time, nodes miss the fixed timeouts for status and connections.
+    with_releases in_pool "($longest) and not $older_upgrades" "$(nproc)"
 }
 
 step_shrinking() {

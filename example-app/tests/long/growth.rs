@@ -37,8 +37,6 @@ fn with_kills(cluster: &mut Cluster, command: &str) {
             cluster.start(victim);
             // An election takes up to 2.5 seconds here.
             thread::sleep(Duration::from_millis(fastrand::u64(..3000)));
-            // A slow machine may not recover between kills, so they become rarer.
-            thread::sleep(began.elapsed().saturating_sub(TIMEOUT) / 10);
         }
     });
     println!("{command}: {kills} kills in {:?}", began.elapsed());
