@@ -42,6 +42,12 @@ fn automation_does_no_harm_while_machines_come_and_go() {
 }
 
 #[test]
+fn a_group_regains_its_size_after_a_removed_node_has_become_a_successor() {
+    let (report, _) = run(mixed::FIRST_SEED_WITH_PANICS + 1380);
+    assert!(report.coverage.to_string().contains("replicas restored after a succession"));
+}
+
+#[test]
 fn a_mixed_run_depends_only_on_its_seed() {
     assert_eq!(run(1), run(1));
 }

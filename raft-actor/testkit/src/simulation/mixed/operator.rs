@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{
-    cluster::Cluster,
+    cluster::{Cluster, Phase},
     ingredients::Ingredient,
     server::{DATA_GROUPS, SHARDS},
 };
@@ -14,6 +14,7 @@ use crate::{
 use raft_actor::{GroupId, MembershipChange, NodeId, ShardId, Status, runtime::timeout, shards::MapChange};
 
 const DISKS_EMPTIED: &str = "damaged disks emptied by hand";
+const REPLICAS_RESTORED: &str = "replicas restored after a succession";
 
 impl Cluster<'_> {
     /// Runs one command, without regard to the repairs in progress.
@@ -58,10 +59,27 @@ impl Cluster<'_> {
     async fn restore_roles(&self, id: NodeId) {
         for group in self.groups_of(id) {
             let view = self.view().await;
-            let step =
-                view.leaders().get(&group).and_then(|it| self.next_step(id, it, view.0.get(&(group, id))));
-            if let Some(step) = step {
+            let Some(leader) = view.leaders().remove(&group) else { continue };
+            self.notice_vacancies(group, leader);
+            if let Some(step) = self.next_step(id, leader, view.0.get(&(group, id))) {
+                if step == MembershipChange::new().remove(id) {
+                    self.reduced.borrow_mut().insert(group);
+                }
                 self.change(group, step).await;
+            }
+        }
+    }
+
+    /// A node that the operator has removed can return as the successor of another one. The group then still
+    /// lacks a replica, so the operator adds the other node, as `raftctl shard spread` would.
+    fn notice_vacancies(&self, group: GroupId, leader: &Status) {
+        let has_successors = group.0 > 0 && self.has_spares(GroupId(0));
+        if has_successors && self.phase.get() == Phase::Attended && self.reduced.borrow().contains(&group) {
+            let missing = &self.layout.borrow()[&group] - &leader.membership.nodes().collect();
+            for id in missing {
+                if self.hit.borrow_mut().insert((id, Ingredient::Operator)) {
+                    self.monitor.note(REPLICAS_RESTORED);
+                }
             }
         }
     }
