@@ -228,20 +228,38 @@ fn drain(layout: &Layout, drained: &BTreeSet<NodeId>, goal: &Goal) -> Result<Pla
         let has_work: bool = !moves.is_empty() || !remove.is_empty();
         plan.steps.extend(has_work.then_some(Step::MoveReplicas { group, moves, remove }));
     }
+    let promoted = target.loads().into_iter().filter(|(it, load)| *load > 0 && is_read_replica(layout, *it));
+    let note =
+        |node| format!("node {node} has priority 0, but gets a vote, because too few other nodes work");
+    plan.notes.extend(promoted.map(|(node, _)| note(node)));
     Ok(plan)
 }
 
-/// Priority 0 marks a learner that should get no vote. A drain uses such nodes only if a group needs them.
+/// Priority 0 marks a learner that should get no vote.
+fn is_read_replica(layout: &Layout, node: NodeId) -> bool {
+    layout.map_group().priority(node) == 0 && layout.groups.values().all(|it| !it.voters.contains(&node))
+}
+
+/// A drain uses only as many read replicas as the groups need, and a resize uses none.
 fn possible_voters(layout: &Layout, drained: &BTreeSet<NodeId>, goal: &Goal) -> BTreeSet<NodeId> {
-    let all = &layout.nodes() - drained;
-    let votes = |node: &NodeId| layout.groups.values().any(|group| group.voters.contains(node));
-    let mut preferred = all.clone();
-    preferred.retain(|node| layout.map_group().priority(*node) > 0 || votes(node));
-    let suffice = layout.groups.values().all(|group| {
-        let can_vote = |node: &&NodeId| group.voters.contains(node) || !layout.unfit.contains_key(node);
-        preferred.iter().filter(can_vote).count() >= group.size()
-    });
-    if suffice || matches!(goal, Goal::Resize { .. }) { preferred } else { all }
+    let (mut reserve, mut chosen): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
+        layout.nodes().difference(drained).partition(|node| is_read_replica(layout, **node));
+    let suffice = |nodes: &BTreeSet<NodeId>| {
+        layout.groups.values().all(|group| {
+            let can_vote = |node: &&NodeId| group.voters.contains(node) || !layout.unfit.contains_key(node);
+            nodes.iter().filter(can_vote).count() >= group.size()
+        })
+    };
+    // An interrupted drain continues with the node that has received data.
+    let copies = |node: NodeId| layout.data_groups().filter(|(_, group)| group.contains(node)).count();
+    let rank = |node: &NodeId| (layout.unfit.contains_key(node), Reverse(copies(*node)));
+    while matches!(goal, Goal::Drain(_))
+        && !suffice(&chosen)
+        && let Some(next) = reserve.iter().copied().min_by_key(rank)
+    {
+        chosen.extend(reserve.take(&next));
+    }
+    chosen
 }
 
 fn rebuild(layout: &Layout, nodes: &BTreeSet<NodeId>) -> Result<Plan, Refusal> {

@@ -460,3 +460,27 @@ fn a_drain_gives_a_learner_with_priority_zero_a_vote_only_if_no_other_node_can_t
         }
     }
 }
+
+#[test]
+fn a_drain_uses_as_few_learners_with_priority_zero_as_it_can_and_names_them() {
+    for (down, has_copy, used) in [(None, None, 4), (Some(4), None, 5), (None, Some(5), 5)] {
+        let (mut model, goal) = (five_nodes(), Goal::Drain([NodeId(3)].into()));
+        for node in [4, 5].map(NodeId) {
+            model.groups.insert(MAP_GROUP, model.groups[&MAP_GROUP].clone().with_priority(node, 0).unwrap());
+        }
+        if let Some(node) = has_copy.map(NodeId) {
+            let members = model.groups[&GroupId(1)].clone().with_learner(node, address(node));
+            model.groups.insert(GroupId(1), members);
+        }
+        model.down.extend(down.map(NodeId));
+        let notes = plan(&model.layout(), &goal).unwrap().notes;
+        model.finish(&goal, &mut Random(1));
+        for (id, members) in &model.groups {
+            assert_eq!(members.voters(), BTreeSet::from([1, 2, used].map(NodeId)), "group {id}");
+        }
+        assert!(
+            notes.len() == 1 && notes[0].starts_with(&format!("node {used} has priority 0")),
+            "{notes:?}"
+        );
+    }
+}
