@@ -6,14 +6,14 @@ use std::{
     io::{self, BufReader, Seek, Write},
     path::{Path, PathBuf},
     thread,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use clap::{Arg, ArgMatches, Command};
 use raft_actor::{
     GroupId, Membership, ShardId,
     backup::{BackupReader, Header},
-    shards::{Placement, ShardMap},
+    shards::{GroupState, Placement, ShardMap},
 };
 use raft_actor_client::Operator;
 use serde_json::json;
@@ -22,12 +22,16 @@ use crate::{
     Failure,
     backup::{open, read, unusable},
     flags::{integer, path, switch},
+    groups::lines,
     meter::Meter,
     shards::{CHECK_EVERY, STALLED_AFTER},
     status::print_json,
 };
 
 const CONFIRMATION: &str = "yes-i-know-that-writes-may-be-lost";
+
+/// How long the command waits for a new group that could take the shards.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) fn command() -> Command {
     let group: Arg = Arg::new("id").value_name("group").value_parser(integer::<u32>(1..=u32::MAX.into()));
@@ -62,6 +66,11 @@ pub(crate) fn run(
     }
     let source: Source = Source::open(&file).map_err(|error| unusable(&file, &error))?;
     check_backup(operator, &map, &source, flags.get_flag("other-cluster"))?;
+    let warnings = smaller_groups(&map, group);
+    for warning in warnings.iter().filter(|_| !json) {
+        // A closed pipe counts as a success, so it must not end the command before the work is done.
+        let _ = writeln!(out, "warning: {warning}");
+    }
     if !flags.get_flag(CONFIRMATION) {
         let is_lost = |it: &&Placement| it.group == group || it.awaits_backup && it.moving_to.is_none();
         let count: usize = map.shards.iter().filter(is_lost).count();
@@ -72,6 +81,7 @@ pub(crate) fn run(
             map.shard_count()
         )));
     }
+    await_new_groups(operator, group)?;
     with_long_timeout.give_up_group(group)?;
     let unfinished = format!("group {group} was given up; run the command again to restore the rest");
     let restored: usize = restore(operator, &source, json).map_err(|failure| failure.after(&unfinished))?;
@@ -83,9 +93,35 @@ pub(crate) fn run(
         )));
     }
     if json {
-        return print_json(&json!({ "group": group, "restored_shards": restored }), out);
+        return print_json(
+            &json!({ "group": group, "restored_shards": restored, "warnings": warnings }),
+            out,
+        );
     }
     Ok(writeln!(out, "group {group} was given up; shards restored in the other groups: {restored}")?)
+}
+
+/// Names the groups that can receive the shards, but have fewer replicas than the lost one.
+fn smaller_groups(map: &ShardMap, lost: GroupId) -> Vec<String> {
+    let size = map.groups.get(&lost).map_or(0, |group| group.members.len());
+    let text = format!(
+        "fewer replicas than group {lost}, which has {size}; after the recovery, add voters with `raftctl \
+         resize VOTERS --group ID`"
+    );
+    let smaller =
+        map.groups.iter().filter(|(_, it)| it.state != GroupState::Leaving && it.members.len() < size);
+    lines(smaller.map(|(id, _)| (*id, text.clone())))
+}
+
+/// A group takes no shards until it has had a leader. One that never starts must not prevent the recovery.
+fn await_new_groups(operator: &Operator, lost: GroupId) -> Result<(), Failure> {
+    let began = Instant::now();
+    let is_starting =
+        |map: ShardMap| map.groups.iter().any(|(id, it)| *id != lost && it.state == GroupState::Starting);
+    while is_starting(operator.shard_map()?) && began.elapsed() < START_TIMEOUT {
+        thread::sleep(CHECK_EVERY);
+    }
+    Ok(())
 }
 
 /// A backup that can be read several times.
