@@ -128,11 +128,13 @@ impl Torture {
     }
 
     /// Waits for the effect of an injected fault. A traced node can start so slowly that the spare replaces
-    /// it first. This then restarts the node without the fault, and returns `None`.
+    /// it first. This then restarts the node without the fault, and returns `None`. `logged` is the length
+    /// of the node's log before its start.
     fn await_effect<T>(
         &mut self,
         what: &str,
         node: usize,
+        logged: usize,
         effect: impl Fn(&mut Torture) -> Result<T>,
     ) -> Result<Option<T>> {
         let attempt = |it: &mut Torture| match effect(it) {
@@ -140,7 +142,6 @@ impl Torture {
             result => result.map(Some),
         };
         // strace stops the node at each read of its log, so the start has a timeout of its own.
-        let logged = self.cluster.processes.log(node).len();
         let during_start = self.wait("supervisor: a traced start", |it| {
             attempt(it).map(Some).or_else(|_| it.check_logged(node, logged, "is ready").map(|()| None))
         })?;
@@ -284,8 +285,8 @@ impl Torture {
     fn fail_all_writes(&mut self, node: usize, nth: u32) -> Result {
         let logged = self.cluster.processes.log(node).len();
         self.restart_traced(node, &format!("pwrite64,ftruncate,fallocate:error=ENOSPC:when={nth}+"))?;
-        if self.await_effect("a failed write", node, |it| it.check_logged(node, logged, NO_SPACE))?.is_none()
-        {
+        let has_failed = |it: &mut Torture| it.check_logged(node, logged, NO_SPACE);
+        if self.await_effect("a failed write", node, logged, has_failed)?.is_none() {
             return Ok(());
         }
         self.await_writes()?;
@@ -301,7 +302,7 @@ impl Torture {
     fn end_at(&mut self, node: usize, injection: &str, code: Option<i32>) -> Result {
         let logged = self.cluster.processes.log(node).len();
         self.restart_traced(node, injection)?;
-        let status = self.await_effect("supervisor: an injected fault", node, |it| {
+        let status = self.await_effect("supervisor: an injected fault", node, logged, |it| {
             it.cluster.processes.take_exit(node).ok_or_else(|| {
                 let snapshots = it.cluster.operator_of(node, 1).take_snapshots();
                 format!("node {node} runs after these snapshots: {snapshots:?}").into()
