@@ -52,8 +52,8 @@ pub(super) struct Cluster<'a> {
     pub(super) phase: Cell<Phase>,
     /// The members that each group should have.
     pub(super) layout: RefCell<BTreeMap<GroupId, BTreeSet<NodeId>>>,
-    /// The groups from which the operator has removed a member in this episode.
-    pub(super) reduced: RefCell<BTreeSet<GroupId>>,
+    /// The members that the operator has tried to remove in this episode.
+    pub(super) removed: RefCell<BTreeMap<GroupId, BTreeSet<NodeId>>>,
     /// The faults of this episode that can outlast their cause, with their nodes.
     pub(super) hit: RefCell<BTreeSet<(NodeId, Ingredient)>>,
     /// The nodes whose last start has failed.
@@ -92,7 +92,7 @@ impl<'a> Cluster<'a> {
             history,
             phase: Cell::new(Phase::Attended),
             layout: RefCell::default(),
-            reduced: RefCell::default(),
+            removed: RefCell::default(),
             hit: RefCell::default(),
             start_errors: RefCell::default(),
             unrepaired: RefCell::default(),

@@ -61,7 +61,7 @@ impl Cluster<'_> {
         };
         join(join_all(plan.into_iter().map(cause)), Box::pin(checks)).await;
         self.repair_the_rest().await;
-        self.reduced.take();
+        self.removed.take();
         self.hit
             .borrow_mut()
             .retain(|(id, fault)| *fault == Ingredient::BitFlip && !self.tolerates([*id].into()));

@@ -63,7 +63,7 @@ impl Cluster<'_> {
             self.notice_vacancies(group, leader);
             if let Some(step) = self.next_step(id, leader, view.0.get(&(group, id))) {
                 if step == MembershipChange::new().remove(id) {
-                    self.reduced.borrow_mut().insert(group);
+                    self.removed.borrow_mut().entry(group).or_default().insert(id);
                 }
                 self.change(group, step).await;
             }
@@ -74,8 +74,10 @@ impl Cluster<'_> {
     /// lacks a replica, so the operator adds the other node, as `raftctl shard spread` would.
     fn notice_vacancies(&self, group: GroupId, leader: &Status) {
         let has_successors = group.0 > 0 && self.has_spares(GroupId(0));
-        if has_successors && self.phase.get() == Phase::Attended && self.reduced.borrow().contains(&group) {
-            let missing = &self.layout.borrow()[&group] - &leader.membership.nodes().collect();
+        let missing = &self.layout.borrow()[&group] - &leader.membership.nodes().collect();
+        // A group that lacks more replicas has lost one by itself, and the run must fail.
+        let is_explained = self.removed.borrow().get(&group).is_some_and(|it| missing.len() <= it.len());
+        if has_successors && is_explained && self.phase.get() == Phase::Attended {
             for id in missing {
                 if self.hit.borrow_mut().insert((id, Ingredient::Operator)) {
                     self.monitor.note(REPLICAS_RESTORED);
