@@ -26,6 +26,7 @@ use crate::{
     meter::Meter,
     shards::{CHECK_EVERY, STALLED_AFTER},
     status::print_json,
+    terminal::note,
 };
 
 const CONFIRMATION: &str = "yes-i-know-that-writes-may-be-lost";
@@ -66,10 +67,9 @@ pub(crate) fn run(
     }
     let source: Source = Source::open(&file).map_err(|error| unusable(&file, &error))?;
     check_backup(operator, &map, &source, flags.get_flag("other-cluster"))?;
-    let warnings = smaller_groups(&map, group);
-    for warning in warnings.iter().filter(|_| !json) {
-        // A closed pipe counts as a success, so it must not end the command before the work is done.
-        let _ = writeln!(out, "warning: {warning}");
+    // This comes first, because the map forgets the size of a group that was given up.
+    for warning in smaller_groups(&map, group) {
+        note(&format!("warning: {warning}"), json);
     }
     if !flags.get_flag(CONFIRMATION) {
         let is_lost = |it: &&Placement| it.group == group || it.awaits_backup && it.moving_to.is_none();
@@ -93,10 +93,7 @@ pub(crate) fn run(
         )));
     }
     if json {
-        return print_json(
-            &json!({ "group": group, "restored_shards": restored, "warnings": warnings }),
-            out,
-        );
+        return print_json(&json!({ "group": group, "restored_shards": restored }), out);
     }
     Ok(writeln!(out, "group {group} was given up; shards restored in the other groups: {restored}")?)
 }
@@ -105,8 +102,8 @@ pub(crate) fn run(
 fn smaller_groups(map: &ShardMap, lost: GroupId) -> Vec<String> {
     let size = map.groups.get(&lost).map_or(0, |group| group.members.len());
     let text = format!(
-        "fewer replicas than group {lost}, which has {size}; after the recovery, add voters with `raftctl \
-         resize VOTERS --group ID`"
+        "a shard that goes there gets fewer replicas than the {size} of group {lost}, including learners; to \
+         add voters after the recovery, run `raftctl resize VOTERS --group ID`"
     );
     let smaller =
         map.groups.iter().filter(|(_, it)| it.state != GroupState::Leaving && it.members.len() < size);
