@@ -528,9 +528,14 @@ fn recover_cluster(disk: &Arc<dyn Disk>, flags: &ArgMatches, out: &mut dyn Write
     match survivor.new_cluster_from {
         Some(log_id) => writeln!(
             out,
-            "Done. From entry {log_id} on, node {node} is the only member of the cluster. Start it with its\n\
-             usual command. Never start the other old nodes with their old data. Once this node serves\n\
-             reads, delete that data, and add them as new nodes."
+            "Done. From entry {log_id} on, node {node} is the only member of the cluster, or of this group.\n\
+             Never start the other old nodes with their old copy of this directory.\n\n\
+             - Without shards, start this node with its usual command. Once it serves reads, delete the\n  \
+             old copies, and add the other nodes as new nodes.\n\
+             - With shards, if group 0 had lost its majority, first recover every group of this node.\n  \
+             Then start it, empty the other nodes, and add them as new nodes.\n\
+             - With shards, if group 0 has kept its majority, delete only this group's directory on the\n  \
+             other nodes. Then start all nodes."
         )?,
         None => writeln!(
             out,
@@ -541,7 +546,7 @@ fn recover_cluster(disk: &Arc<dyn Disk>, flags: &ArgMatches, out: &mut dyn Write
              This has consequences:\n\
              - Acknowledged writes that this directory does not contain are lost for good.\n\
              - Entries in it that were never committed become committed.\n\
-             - The other nodes must never run with their old data again."
+             - The other nodes must never run with their old copy of this directory again."
         )?,
     }
     Ok(0)

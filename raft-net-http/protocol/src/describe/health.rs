@@ -235,7 +235,8 @@ fn finding(
         && cause == Cause::LostData
         && status(&MAP_GROUP).is_some_and(|it| it.last_log_id.index.0 > 1)
     {
-        message += " If this is its former volume, don't empty it, but follow \"A lost disk\" in the book.";
+        message += " If this is its former volume, don't empty it, but follow \"A volume that returns\" in \
+                    the book.";
     }
     Finding::new(cause.name(), vec![node], &message)
 }
