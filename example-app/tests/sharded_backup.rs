@@ -164,7 +164,7 @@ fn the_survivors_of_a_group_provide_its_last_state() {
 }
 
 #[test]
-fn a_recovery_waits_for_a_new_group_and_warns_if_it_is_smaller() {
+fn a_recovery_waits_for_a_new_group() {
     let (mut cluster, directory) = (start(1, 2, 1), tempfile::tempdir().unwrap());
     for node in 2..=3 {
         repeat(&cluster, &format!("member add {node} {} --learner --group 0", cluster.address(node)));
@@ -179,11 +179,7 @@ fn a_recovery_waits_for_a_new_group_and_warns_if_it_is_smaller() {
     wait_until(Duration::from_secs(60), "the loss of the quorum", lacks_leader);
 
     repeat(&cluster, "shard join 3 --members 3 --no-wait");
-    let report = raftctl(&cluster, &format!("shard recover 2 {file} --yes-i-know-that-writes-may-be-lost"));
-    assert!(
-        report.as_ref().is_ok_and(|it| it.contains("group 3: fewer replicas than group 2")),
-        "{report:?}"
-    );
+    raftctl(&cluster, &format!("shard recover 2 {file} --yes-i-know-that-writes-may-be-lost")).unwrap();
     (0..KEYS).for_each(|key| assert_eq!(get(&cluster, key), key));
 }
 

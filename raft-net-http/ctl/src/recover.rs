@@ -237,3 +237,24 @@ fn restore(operator: &Operator, source: &Source, json: bool) -> Result<usize, Fa
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_warning_names_the_smaller_groups_that_can_receive_shards() {
+        let mut map = json!(ShardMap::default());
+        map["groups"] = json!({
+            "1": { "state": "active", "members": [1, 2, 3] },
+            "2": { "state": "active", "members": [1, 4, 5] },
+            "3": { "state": "active", "members": [1, 4] },
+            "4": { "state": "leaving", "members": [1] },
+            "5": { "state": "starting", "members": [1] },
+        });
+        let map = serde_json::from_value(map).unwrap();
+        let warning = smaller_groups(&map, GroupId(1)).concat();
+        assert!(warning.starts_with("groups 3, 5: ") && warning.contains("the 3 of group 1"), "{warning}");
+        assert!(smaller_groups(&map, GroupId(5)).is_empty());
+    }
+}
