@@ -37,6 +37,8 @@ pub(crate) struct Server {
     pub(crate) address: SocketAddr,
     handle: ServerHandle,
     thread: Option<thread::JoinHandle<()>>,
+    /// Each open connection of [`Server::start_at`] has a clone.
+    connections: Arc<()>,
 }
 
 impl Server {
@@ -53,11 +55,16 @@ impl Server {
         address: SocketAddr,
         routes: impl FnOnce(&mut ServiceConfig) + Clone + Send + 'static,
     ) -> Server {
-        Server::run(address, move |listener| {
+        let connections = Arc::new(());
+        let counter = Arc::downgrade(&connections);
+        let mut server = Server::run(address, move |listener| {
             let server = HttpServer::new(move || App::new().configure(routes.clone()));
+            let server = server.on_connect(move |_, data| _ = data.insert(counter.upgrade()));
             let server = server.workers(1).tcp_nodelay(true).disable_signals();
             server.listen(listener).unwrap().run()
-        })
+        });
+        server.connections = connections;
+        server
     }
 
     /// Starts an endpoint that only accepts nodes with a certificate.
@@ -83,7 +90,12 @@ impl Server {
                 server.await.unwrap();
             });
         });
-        Server { address, handle: receiver.recv().unwrap(), thread: Some(thread) }
+        Server {
+            address,
+            handle: receiver.recv().unwrap(),
+            thread: Some(thread),
+            connections: Arc::default(),
+        }
     }
 
     pub(crate) fn address(&self) -> String {
@@ -99,6 +111,11 @@ impl Drop for Server {
         if let Some(thread) = self.thread.take() {
             let ended = thread.join();
             assert!(ended.is_ok() || thread::panicking(), "the thread of the server does not panic");
+        }
+        // actix does not wait for its workers, which could still answer on an open connection.
+        let began = std::time::Instant::now();
+        while Arc::strong_count(&self.connections) > 1 && began.elapsed() < PATIENCE {
+            thread::sleep(Duration::from_millis(1));
         }
     }
 }
@@ -172,4 +189,22 @@ pub(crate) fn encodings() -> [fn(&str) -> Vec<u8>; 6] {
         |text| windows(text).encode_utf16().flat_map(u16::to_be_bytes).collect(),
         |text| text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
     ]
+}
+
+#[test]
+fn a_dropped_server_has_no_request_in_progress() {
+    let (sender, events) = mpsc::channel();
+    let block = move || {
+        sender.send("began").unwrap();
+        thread::sleep(Duration::from_millis(500));
+        sender.send("ended").unwrap();
+        async { "" }
+    };
+    let server =
+        Server::start_at(crate::ports::reserve(), |routes| _ = routes.route("/", actix_web::web::to(block)));
+    let mut stream = std::net::TcpStream::connect(server.address).unwrap();
+    std::io::Write::write_all(&mut stream, b"GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
+    assert_eq!(events.recv_timeout(PATIENCE), Ok("began"));
+    drop(server);
+    assert_eq!(events.try_recv(), Ok("ended"));
 }
