@@ -328,7 +328,7 @@ fn recover_turns_one_node_into_a_new_cluster_only_with_consent() {
     assert!(content(&node) == before, "the command changes no file");
     let done = run(&["recover", "--yes-i-know-that-writes-may-be-lost"], &node);
     assert!(done.status.success() && text_of(&done).contains("node 3 is the only member"), "{done:?}");
-    assert!(text_of(&done).contains("kept its majority, delete only this group's directory"), "{done:?}");
+    assert!(text_of(&done).contains("With shards, delete nothing yet"), "{done:?}");
     assert!(text_of(&run(&["recover"], &node)).contains("voters:       3\n"));
 }
 

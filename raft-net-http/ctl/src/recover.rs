@@ -102,7 +102,7 @@ pub(crate) fn run(
 fn smaller_groups(map: &ShardMap, lost: GroupId) -> Vec<String> {
     let size = map.groups.get(&lost).map_or(0, |group| group.members.len());
     let text = format!(
-        "a shard that goes there gets fewer replicas than the {size} of group {lost}, including learners; to \
+        "a shard that goes there gets fewer replicas than group {lost} has ({size}, with learners); to \
          add voters after the recovery, run `raftctl resize VOTERS --group ID`"
     );
     let smaller =
@@ -254,7 +254,7 @@ mod tests {
         });
         let map = serde_json::from_value(map).unwrap();
         let warning = smaller_groups(&map, GroupId(1)).concat();
-        assert!(warning.starts_with("groups 3, 5: ") && warning.contains("the 3 of group 1"), "{warning}");
+        assert!(warning.starts_with("groups 3, 5: ") && warning.contains("group 1 has (3"), "{warning}");
         assert!(smaller_groups(&map, GroupId(5)).is_empty());
     }
 }

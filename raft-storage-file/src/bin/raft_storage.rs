@@ -532,10 +532,9 @@ fn recover_cluster(disk: &Arc<dyn Disk>, flags: &ArgMatches, out: &mut dyn Write
              Never start the other old nodes with their old copy of this directory.\n\n\
              - Without shards, start this node with its usual command. Once it serves reads, delete the\n  \
              old copies, and add the other nodes as new nodes.\n\
-             - With shards, if group 0 had lost its majority, first recover every group of this node.\n  \
-             Then start it, empty the other nodes, and add them as new nodes.\n\
-             - With shards, if group 0 has kept its majority, delete only this group's directory on the\n  \
-             other nodes. Then start all nodes."
+             - With shards, delete nothing yet, because other nodes may have the only copies of other\n  \
+             groups. If group 0 has lost its quorum, follow \"Recover group 0\" in the book. Otherwise,\n  \
+             follow \"Continue a data group from a survivor\"."
         )?,
         None => writeln!(
             out,
