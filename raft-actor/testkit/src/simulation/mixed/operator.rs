@@ -65,7 +65,10 @@ impl Cluster<'_> {
                 if step == MembershipChange::new().remove(id) {
                     self.removed.borrow_mut().entry(group).or_default().insert(id);
                 }
-                self.change(group, step).await;
+                if self.change(group, step).await.is_some() && !leader.membership.contains(id) {
+                    // The node has filled its own vacancy, which must not explain a later one.
+                    self.removed.borrow_mut().entry(group).or_default().remove(&id);
+                }
             }
         }
     }
