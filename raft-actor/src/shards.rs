@@ -41,6 +41,7 @@ mod forwarding;
 mod keys;
 mod map;
 mod migration;
+mod mismatch;
 mod node;
 mod peers;
 mod repair;

@@ -92,12 +92,19 @@ impl Extension for ShardExtension {
 
     fn evidence(&self) -> Evidence {
         let (layout, alarm): (Arc<ShardLayout>, Option<Alarm>) = self.layout.get();
-        Evidence {
+        let mut evidence = Evidence {
             lacks_data_groups: self.began_empty && layout.members.is_empty(),
             layout: Some(Arc::unwrap_or_clone(layout)),
             alarms: Vec::from_iter(alarm),
             ..Evidence::default()
+        };
+        if let Some(router) = self.source.upgrade() {
+            for (group, missing) in &router.routes().missing {
+                evidence.missing_shards.extend(missing.shards());
+                evidence.alarms.extend(missing.alarms(*group));
+            }
         }
+        evidence
     }
 }
 

@@ -5,7 +5,8 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use super::{
     data_group::{GroupCommand, Owner, Stage, Step},
-    map::{GroupState, MapChange, MapCommand, MapMachine, Placement, ShardMap},
+    map::{GroupState, MapCommand, MapMachine, Placement, ShardMap},
+    mismatch::Missing,
     replica::Replica,
     requests::Reply,
     routing::{Router, Target},
@@ -13,7 +14,7 @@ use super::{
 };
 use crate::{
     node::{Leading, Untyped},
-    runtime::Backoff,
+    runtime::{Backoff, timeout},
     types::{GroupId, LogIndex, ShardId},
 };
 
@@ -21,7 +22,7 @@ use crate::{
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
-type Error = Box<dyn std::error::Error + Send + Sync>;
+pub(super) type Error = Box<dyn std::error::Error + Send + Sync>;
 
 pub(super) struct Migrations {
     pub(super) router: Arc<Router>,
@@ -55,6 +56,11 @@ impl Migrations {
     /// linearizable read in every group.
     async fn wait_for_work(&self, mut known: Arc<ShardMap>, stored: &BTreeSet<ShardId>) {
         let group: GroupId = self.replica.group();
+        // A missing shard can return without such a change.
+        if self.router.routes().missing.contains_key(&group) {
+            timeout(self.router.runtime(), RETRY_MAX, self.router.map_changed(&known)).await;
+            return;
+        }
         let is_here = |placement: &Placement| placement.group == group || placement.moving_to == Some(group);
         loop {
             self.router.map_changed(&known).await;
@@ -85,36 +91,22 @@ impl Migrations {
             self.router.map_node.write(MapCommand::Started(group)).await??;
         }
         let stages = self.replica.read(|shards| shards.stages()).await?;
-        let mut missing = Vec::new();
+        self.resolve_mismatches(map, &stages).await?;
+        let mut new = Vec::new();
         for (shard, placement) in map.placements() {
             match stages.get(&shard) {
-                None if placement.group == group && placement.generation == 1 => missing.push(shard),
+                None if placement.group == group && placement.generation == 1 => new.push(shard),
                 Some(&(generation, Stage::Frozen { .. })) if generation < placement.generation => {
                     self.step(shard, generation, Step::Delete).await?;
-                }
-                Some(&(generation, Stage::Serving)) if is_unrecorded(&placement, group, generation) => {
-                    self.record_arrival(shard, generation).await?;
                 }
                 _ => {}
             }
         }
-        if !missing.is_empty() {
-            self.replica.write_in(self.leading.fence(), GroupCommand::Create(missing)).await?;
+        if !new.is_empty() {
+            self.replica.write_in(self.leading.fence(), GroupCommand::Create(new)).await?;
         }
         self.pull_all(map).await?;
         Ok(stages.into_keys().collect())
-    }
-
-    /// Repeats a move that a recovery of group 0 has lost. Otherwise, this group could leave with the shard.
-    async fn record_arrival(&self, shard: ShardId, generation: u64) -> Result<(), Error> {
-        let (to, map_node) = (self.replica.group(), &self.router.map_node);
-        // The router's copy of the map may only be late.
-        let placement: Placement = map_node.read(move |map| map.0.placement(shard)).await??;
-        if is_unrecorded(&placement, to, generation) {
-            tracing::warn!(%shard, group = %to, "the shard map has lost a move of this shard; repeating it");
-            map_node.write(MapCommand::Change(MapChange::Move { shard, to })).await??;
-        }
-        Ok(())
     }
 
     /// Pulls one shard at a time, so that the others are served in the meantime.
@@ -195,19 +187,18 @@ impl Migrations {
         Ok(())
     }
 
-    async fn step(&self, shard: ShardId, generation: u64, step: Step) -> Result<(), Error> {
+    pub(super) async fn step(&self, shard: ShardId, generation: u64, step: Step) -> Result<(), Error> {
         step_result(
             self.replica.write_in(self.leading.fence(), GroupCommand::Step(shard, generation, step)).await?,
         )
     }
 }
 
-/// Returns whether the map knows nothing of the move that has brought this generation of a shard to `group`.
-fn is_unrecorded(placement: &Placement, group: GroupId, generation: u64) -> bool {
-    generation > placement.generation
-        && placement.group != group
-        && placement.moving_to.is_none()
-        && !placement.awaits_backup
+/// Only the current leader reports missing shards.
+impl Drop for Migrations {
+    fn drop(&mut self) {
+        self.report(Missing::default());
+    }
 }
 
 fn step_result(reply: Reply) -> Result<(), Error> {

@@ -2,6 +2,7 @@
 //!
 //! The map marks these shards as awaiting a backup, with a generation that no group has served. They then
 //! travel through the log like moving shards. Nodes reject their requests until the map has removed the mark.
+//! A shard whose [arrival its group has lost](super::mismatch) needs no mark, and keeps its generation.
 
 use std::{
     fs::File,
@@ -134,21 +135,39 @@ impl Router {
         let started = on_worker(self.runtime(), "backup", start).await.ok_or(WriteError::Stopped)?;
         let saved: SavedShard = SavedShard { data: started.map_err(MapError::Refused)?.into(), ..*saved };
         self.install(target, true, saved.data.clone()).await?;
-        self.open(target, saved.version, saved.checksum()).await
+        self.open(target, saved.version, saved.checksum()).await?;
+        self.remove_mark(target).await
+    }
+
+    async fn read_placement(&self, shard: ShardId) -> Result<Placement, MapError> {
+        self.known_map().await?;
+        let placement = self.map_node.read(move |map| map.0.placement(shard)).await.map_err(write_error)?;
+        placement.map_err(MapError::Refused)
     }
 
     /// Returns where a shard must be restored, or `None` if it has its data.
     async fn awaiting(&self, shard: ShardId) -> Result<Option<Target>, MapError> {
-        self.known_map().await?;
-        let placement = self.map_node.read(move |map| map.0.placement(shard)).await.map_err(write_error)?;
-        let Placement { group, generation, moving_to, awaits_backup } =
-            placement.map_err(MapError::Refused)?;
+        let Placement { group, generation, moving_to, awaits_backup } = self.read_placement(shard).await?;
         if let Some(next) = moving_to.filter(|_| awaits_backup) {
             return Err(
                 unreachable(format!("shard {shard} must first move from group {group} to {next}")).into()
             );
         }
         Ok(awaits_backup.then_some(Target { shard, owner: Owner { generation, group }, waits: false }))
+    }
+
+    /// Returns where a shard must be restored, if its group has lost its arrival. An unavailable group does
+    /// not count, so that a caller can send all shards of a backup.
+    async fn not_arrived(&self, shard: ShardId) -> Result<Option<Target>, MapError> {
+        let Placement { group, generation, awaits_backup, .. } = self.read_placement(shard).await?;
+        let target = Target { shard, owner: Owner { generation, group }, waits: false };
+        let is_missing = generation > 1
+            && !awaits_backup
+            && match self.send_to_group(target, Request::Index(None)).await {
+                Ok(Reply::Redirect(next)) => next.is_none_or(|next| next.generation <= generation),
+                _ => false,
+            };
+        Ok(is_missing.then_some(target))
     }
 
     async fn install(&self, target: Target, is_start: bool, data: Bytes) -> Result<(), MapError> {
@@ -160,11 +179,14 @@ impl Router {
     }
 
     async fn open(&self, target: Target, version: u32, checksum: u32) -> Result<(), MapError> {
-        let Target { shard, owner: Owner { generation, group }, .. } = target;
         self.send_step(target, BackupRequest::Open { checksum, version }).await?;
-        self.map_node.write(MapCommand::Restored { shard, generation }).await?.map_err(MapError::Refused)?;
-        tracing::info!(%shard, %group, "a shard was restored from a backup");
+        tracing::info!(shard = %target.shard, group = %target.owner.group, "a shard was restored from a backup");
         Ok(())
+    }
+
+    async fn remove_mark(&self, Target { shard, owner, .. }: Target) -> Result<(), MapError> {
+        let restored = MapCommand::Restored { shard, generation: owner.generation };
+        self.map_node.write(restored).await?.map_err(MapError::Refused)
     }
 
     async fn send_step(&self, target: Target, request: BackupRequest) -> Result<(), MapError> {
@@ -252,8 +274,8 @@ impl<S: Sharded> ShardedNode<S> {
         self.0.give_up_group(group).await
     }
 
-    /// Stores the next part of [`SavedShard::data`] for a shard that awaits a backup. Does nothing for any
-    /// other shard.
+    /// Stores the next part of [`SavedShard::data`] for a shard that awaits a backup, or whose data its
+    /// group [has lost](crate::status::Evidence::missing_shards). Does nothing for any other shard.
     ///
     /// # Errors
     ///
@@ -263,7 +285,7 @@ impl<S: Sharded> ShardedNode<S> {
     }
 
     /// Starts serving a shard whose parts are all [installed](ShardedNode::install_shard). The other
-    /// arguments come from its [`SavedShard`]. Does nothing for a shard that awaits no backup.
+    /// arguments come from its [`SavedShard`]. Does nothing for a shard that has its data.
     ///
     /// # Errors
     ///
@@ -318,14 +340,22 @@ impl Router {
         part: Bytes,
     ) -> BoxFuture<'_, Result<(), MapError>> {
         Box::pin(async move {
-            let Some(target) = self.awaiting(shard).await? else { return Ok(()) };
+            let target = match self.awaiting(shard).await? {
+                None => self.not_arrived(shard).await?,
+                target => target,
+            };
+            let Some(target) = target else { return Ok(()) };
             self.install(target, is_first, part).await
         })
     }
 
     fn open_shard(&self, shard: ShardId, version: u32, checksum: u32) -> BoxFuture<'_, Result<(), MapError>> {
         Box::pin(async move {
-            let Some(target) = self.awaiting(shard).await? else { return Ok(()) };
+            if let Some(target) = self.awaiting(shard).await? {
+                self.open(target, version, checksum).await?;
+                return self.remove_mark(target).await;
+            }
+            let Some(target) = self.not_arrived(shard).await? else { return Ok(()) };
             self.open(target, version, checksum).await
         })
     }

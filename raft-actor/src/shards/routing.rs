@@ -16,6 +16,7 @@ use super::{
     copies::Copies,
     data_group::{Export, GroupCommand, Owner},
     map::{MapMachine, ShardMap},
+    mismatch::Missing,
     peers::{Peers, unreachable},
     replica::Replica,
     requests::{Reply, Request},
@@ -91,6 +92,8 @@ pub(super) struct Routes {
     pub(super) decided_version: u32,
     /// How often this node has asked all others for their versions.
     pub(super) version_rounds: u32,
+    /// The groups that this node leads, if they lack shards.
+    pub(super) missing: BTreeMap<GroupId, Missing>,
     pub(super) trials: Trials,
     pub(super) copies: Copies,
 }
@@ -175,7 +178,12 @@ impl Router {
                 Ok(Reply::Redirect(_)) => {
                     redirect = Some(owner);
                     let group = owner.group;
-                    unreachable(format!("shard {shard} is moving to group {group}; try again in a moment"))
+                    unreachable(match placement.moving_to.is_none() && group == placement.group {
+                        true => {
+                            format!("group {group} lacks shard {shard}; if this lasts, run `raftctl health`")
+                        }
+                        false => format!("shard {shard} is moving to group {group}; try again in a moment"),
+                    })
                 }
                 Err(error @ WriteError::Unreachable { .. }) => error,
                 Err(error @ WriteError::NotYet { version, .. }) if self.expects_version(version) => error,
@@ -192,7 +200,7 @@ impl Router {
     }
 
     /// Sends a request to the first node of the group that is available.
-    async fn send_to_group(&self, target: Target, request: Request) -> Outcome {
+    pub(super) async fn send_to_group(&self, target: Target, request: Request) -> Outcome {
         let group = target.owner.group;
         if let Some(busy) = self.busy_replica(group, &request)
             && let Some(outcome) = Box::pin(self.send_to_leader(busy, target, request.clone())).await

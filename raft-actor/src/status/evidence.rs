@@ -22,6 +22,10 @@ pub struct Evidence {
     /// Whether a sharded node has started without the files of any data group, and has no shard map yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) lacks_data_groups: bool,
+    /// The shards that the map assigns to a group which this process leads, but which does not serve them.
+    /// This happens only after that group or the map has lost committed entries.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub missing_shards: BTreeSet<ShardId>,
     /// Problems outside of Raft.
     pub alarms: Vec<Alarm>,
     /// Risks that an operator may have chosen, so the cluster stays healthy. Each has a name and a message,

@@ -15,7 +15,8 @@ pub struct Health {
     pub alarms: BTreeMap<Alarm, BTreeSet<NodeId>>,
     /// Whether the application is sharded, but no node has reported the map.
     pub lacks_map: bool,
-    /// The shards that need a group that is not writable, or that await a backup.
+    /// The shards that need a group that is not writable, that await a backup, or that are
+    /// [missing](Evidence::missing_shards).
     pub unavailable_shards: BTreeSet<ShardId>,
 }
 
@@ -47,6 +48,7 @@ impl Health {
         let has_production =
             nodes.iter().any(|(node, it)| is_member(*node) && !it.groups.is_empty() && !it.is_drill());
         for (node, evidence) in nodes.iter().filter(|(node, _)| is_member(**node)) {
+            health.unavailable_shards.extend(&evidence.missing_shards);
             let of_logs = evidence.groups.iter().filter_map(|(id, status)| {
                 health.groups.get(id).filter(|group| group.members.contains(*node))?;
                 let group = (health.groups.len() > 1 || id.0 > 0).then_some(*id);

@@ -9,6 +9,7 @@ mod formats;
 mod forwarding;
 mod housekeeping;
 mod isolation;
+mod lost_entries;
 mod moves;
 mod operations;
 mod random;

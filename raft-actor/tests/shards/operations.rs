@@ -21,7 +21,6 @@ use raft_actor_testkit::{
 use super::{
     cluster::{Cluster, NODES, SHARDS, join, leave},
     counters::Command::{Increment, WithoutKey},
-    releases::key_in,
 };
 use crate::support::simulate;
 
@@ -134,55 +133,6 @@ fn a_node_that_stops_knows_the_outcome_of_each_write_of_its_own_clients() {
             };
             future::join(join_all(clients), stop).await;
         }
-    });
-}
-
-/// Moves shard 0 to the other group `moves` times, and then cuts these moves from the log of the map. Returns
-/// the group that serves the shard, whose counter is 2.
-async fn lose_moves(cluster: &Cluster, moves: usize) -> GroupId {
-    assert_eq!(cluster.node(1).write(Increment(key_in(0))).await, Ok(1));
-    let mut group = cluster.settled().await.shards[0].group;
-    let last = cluster.leader(MAP_GROUP).await.unwrap().0.last_log_id;
-    for _ in 0..moves {
-        group = GroupId(3 - group.0);
-        cluster.change(MapChange::Move { shard: ShardId(0), to: group }).await;
-    }
-    assert_eq!(cluster.node(1).write(Increment(key_in(0))).await, Ok(2));
-    cluster.sleep(2000).await;
-    for id in NODES {
-        cluster.crash(id);
-        let mut log = cluster.machines[&id].open(MAP_GROUP).unwrap().log;
-        log.write(&[LogWrite { truncate_from: Some(last.index.next()), ..LogWrite::default() }])
-            .await
-            .unwrap();
-        log.record_applied(last).await;
-    }
-    for id in NODES {
-        cluster.restart(id).await;
-    }
-    cluster.sleep(5000).await;
-    group
-}
-
-#[test]
-fn a_group_repeats_a_move_that_the_map_has_lost() {
-    simulate(1, async |simulator| {
-        let cluster = Cluster::start(&simulator).await;
-        let group = lose_moves(&cluster, 1).await;
-        assert_eq!(cluster.settled().await.shards[0].group, group);
-        cluster.change(leave(group.0)).await;
-        assert_eq!(cluster.node(1).write(Increment(key_in(0))).await, Ok(3));
-    });
-}
-
-#[test]
-fn a_group_does_not_leave_with_a_shard_after_the_map_has_lost_two_moves() {
-    simulate(1, async |simulator| {
-        let cluster = Cluster::start(&simulator).await;
-        let group = lose_moves(&cluster, 2).await;
-        cluster.node(1).change(leave(group.0)).await.unwrap();
-        cluster.sleep(20_000).await;
-        assert_eq!(cluster.node(1).write(Increment(key_in(0))).await, Ok(3));
     });
 }
 

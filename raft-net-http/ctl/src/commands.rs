@@ -33,7 +33,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, out: &mut dyn Write) -
         ("member" | "resize" | "leader" | "skip" | "snapshot" | "purge" | "write" | "certs", _)
             | ("backup", Some("save"))
             | ("outbox", Some("skip"))
-            | ("shard", Some("join" | "leave" | "move" | "balance" | "recover"))
+            | ("shard", Some("join" | "leave" | "move" | "balance" | "recover" | "restore"))
     );
     run_command(command, flags, &mut Printable::new(out)).map_err(|failure| match failure {
         // These commands print only after their change.
@@ -84,6 +84,7 @@ fn run_command(command: &str, flags: &ArgMatches, out: &mut dyn Write) -> Result
             Some(("recover", own)) => {
                 recover::run(&operator, &self::operator(flags, 60 * TIMEOUT)?, own, json, out)
             }
+            Some(("restore", own)) => recover::restore_missing(&operator, own, json, out),
             _ => shards::run(&operator, flags, json, out),
         },
         "resize" => resize::run((&operator, &operator_of_all_groups(flags, TIMEOUT)?), flags, json, out),
@@ -148,7 +149,7 @@ pub fn command_line() -> Command {
         .subcommand(member_command())
         .subcommand(resize::command())
         .subcommand(leader_command())
-        .subcommand(shards::command().subcommands(placement::commands()).subcommand(recover::command()))
+        .subcommand(shards::command().subcommands(placement::commands()).subcommands(recover::commands()))
         .subcommand(Command::new("snapshot").about("Take a snapshot on every node and shorten its log"))
         .subcommand(Command::new("purge").about("Remove deleted data from the files of every node"))
         .subcommand(Command::new("compare").about("Check that all replicas have the same state"))

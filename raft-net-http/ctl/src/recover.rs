@@ -1,7 +1,8 @@
-//! `raftctl shard recover`: replaces a data group that has lost its quorum with its shards from a backup.
+//! Restores shards from a backup: `raftctl shard recover` those of a data group that has lost its quorum, and
+//! `raftctl shard restore` those that a working group has lost.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::File,
     io::{self, BufReader, Seek, Write},
     path::{Path, PathBuf},
@@ -15,7 +16,7 @@ use raft_actor::{
     backup::{BackupReader, Header},
     shards::{GroupState, Placement, ShardMap},
 };
-use raft_actor_client::Operator;
+use raft_actor_client::{HealthReport, Operator};
 use serde_json::json;
 
 use crate::{
@@ -34,22 +35,28 @@ const CONFIRMATION: &str = "yes-i-know-that-writes-may-be-lost";
 /// How long the command waits for a new group that could take the shards.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(crate) fn command() -> Command {
+/// How long the alarm for a restored shard can last.
+const ALARM_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) fn commands() -> [Command; 2] {
     let group: Arg = Arg::new("id").value_name("group").value_parser(integer::<u32>(1..=u32::MAX.into()));
-    Command::new("recover")
-        .about("Give up a group that has lost its majority, and restore its shards in the other groups")
-        .arg(group.required(true).help("Id of the lost group"))
-        .arg(
-            Arg::new("file")
-                .required(true)
-                .value_parser(path())
-                .help("Backup of this cluster, or - for standard input"),
-        )
-        .arg(switch(CONFIRMATION, "Do it. Without this option, the command only checks the backup"))
-        .arg(switch(
-            "other-cluster",
-            "Accept the backup of another cluster, such as one from before a restore",
-        ))
+    let backup = [
+        Arg::new("file")
+            .required(true)
+            .value_parser(path())
+            .help("Backup of this cluster, or - for standard input"),
+        switch(CONFIRMATION, "Do it. Without this option, the command only checks the backup"),
+        switch("other-cluster", "Accept the backup of another cluster, such as one from before a restore"),
+    ];
+    [
+        Command::new("recover")
+            .about("Give up a group that has lost its majority, and restore its shards in the other groups")
+            .arg(group.required(true).help("Id of the lost group"))
+            .args(backup.clone()),
+        Command::new("restore")
+            .about("Restore the shards that are missing after a recovery from a survivor")
+            .args(backup),
+    ]
 }
 
 pub(crate) fn run(
@@ -96,6 +103,66 @@ pub(crate) fn run(
         return print_json(&json!({ "group": group, "restored_shards": restored }), out);
     }
     Ok(writeln!(out, "group {group} was given up; shards restored in the other groups: {restored}")?)
+}
+
+pub(crate) fn restore_missing(
+    operator: &Operator,
+    flags: &ArgMatches,
+    json: bool,
+    out: &mut dyn Write,
+) -> Result<(), Failure> {
+    let file = flags.get_one::<PathBuf>("file").cloned().unwrap_or_default();
+    let map = operator.shard_map()?;
+    let source = Source::open(&file).map_err(|error| unusable(&file, &error))?;
+    check_backup(operator, &map, &source, flags.get_flag("other-cluster"))?;
+    let missing = read_health(operator)?.missing_shards;
+    if missing.is_empty() {
+        let reason = "no group reports a missing shard, so nothing was changed; see `raftctl health`";
+        return Err(Failure::Refused(reason.to_owned()));
+    }
+    if !flags.get_flag(CONFIRMATION) {
+        return Err(Failure::Refused(format!(
+            "{} is complete. The shards that would return to its state: {} of {}. Nothing was changed; to \
+             restore them, add --{CONFIRMATION}",
+            file.display(),
+            missing.len(),
+            map.shard_count()
+        )));
+    }
+    let restore = || {
+        let mut backup = source.read()?;
+        while let Some(saved) = backup.next_shard().map_err(|error| unusable(&file, &error))? {
+            if missing.contains(&saved.shard) {
+                operator.restore_shard(&saved)?;
+            }
+        }
+        await_shards(operator, &missing)
+    };
+    restore().map_err(|failure| failure.after("some shards may have been restored"))?;
+    if json {
+        return print_json(&json!({ "restored_shards": missing.len() }), out);
+    }
+    Ok(writeln!(out, "shards restored: {}", missing.len())?)
+}
+
+fn read_health(operator: &Operator) -> Result<HealthReport, Failure> {
+    Ok(operator.groups_health()?.map(|(_, health)| health).unwrap_or_default())
+}
+
+/// A node ignores a shard whose group does not confirm the loss, so only health shows the result.
+fn await_shards(operator: &Operator, shards: &BTreeSet<ShardId>) -> Result<(), Failure> {
+    let began = Instant::now();
+    loop {
+        let left = read_health(operator)?.unavailable_shards.intersection(shards).count();
+        if left == 0 {
+            return Ok(());
+        }
+        if began.elapsed() > ALARM_TIMEOUT {
+            let reason = format!("shards that are still unavailable: {left}; see `raftctl health`");
+            return Err(Failure::Refused(reason));
+        }
+        thread::sleep(CHECK_EVERY);
+    }
 }
 
 /// Names the groups that can receive the shards, but have fewer replicas than the lost one.

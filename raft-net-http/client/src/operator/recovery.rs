@@ -44,8 +44,8 @@ impl Operator {
         self.repeat(|| self.http.supervised().write(GIVE_UP_PATH, &group))
     }
 
-    /// Sends a shard that awaits its data from a backup. Any other shard stays as it is. It is safe to repeat
-    /// the call.
+    /// Sends a shard that awaits its data from a backup, or whose data its group has lost. Any other shard
+    /// stays as it is. It is safe to repeat the call.
     ///
     /// # Errors
     ///

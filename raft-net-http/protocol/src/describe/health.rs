@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft_actor::{
     shards::MAP_GROUP,
     status::{Cause, Evidence, GroupHealth, Health},
-    types::{ClusterId, GroupId, NodeId},
+    types::{ClusterId, GroupId, NodeId, ShardId},
 };
 use serde::{Deserialize, Serialize};
 
@@ -53,6 +53,12 @@ pub struct HealthReport {
     /// Its [successors](GroupHealth::successors).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub successors: BTreeMap<NodeId, NodeId>,
+    /// See [`Health::unavailable_shards`].
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unavailable_shards: BTreeSet<ShardId>,
+    /// The [missing shards](Evidence::missing_shards) of all groups.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub missing_shards: BTreeSet<ShardId>,
 }
 
 /// A problem, and what to do about it.
@@ -134,6 +140,8 @@ impl HealthReport {
             wanted_voters: wanted.filter(|(_, count)| *count > 0).collect(),
             stand_ins: health.groups.values().flat_map(|it| it.stand_ins.clone()).collect(),
             successors: health.groups.values().flat_map(|it| it.successors.clone()).collect(),
+            unavailable_shards: health.unavailable_shards.clone(),
+            missing_shards: evidence.values().flat_map(|it| &it.missing_shards).copied().collect(),
         }
     }
 }

@@ -1,0 +1,276 @@
+//! A data group or the shard map loses committed entries, as in a recovery from a survivor.
+
+use std::{cell::Cell, collections::BTreeSet, time::Duration};
+
+use futures_util::future;
+use raft_actor::{
+    Consistency, GroupId, NodeId, ShardId,
+    entry::LogWrite,
+    node::recovery::ClusterRecovery,
+    shards::{MAP_GROUP, MapChange},
+    status::Health,
+    storage::{GroupStorage, Storages},
+    types::LogId,
+};
+use raft_actor_testkit::SimRuntime;
+
+use super::{
+    backups::{increment_all, save, send_shards, try_save, values},
+    cluster::{Cluster, NODES, SHARDS, join, leave},
+    counters::Command::{Increment, SetAlarm},
+    releases::key_in,
+};
+use crate::support::simulate;
+
+const GROUP: GroupId = GroupId(3);
+
+async fn health(cluster: &Cluster) -> Health {
+    let evidence = NODES.map(async |id| (id, cluster.groups(id.0).evidence().await));
+    Health::of(&future::join_all(evidence).await.into_iter().collect())
+}
+
+/// Returns the unavailable shards, and the messages of the alarms.
+async fn missing(cluster: &Cluster) -> (Vec<u32>, String) {
+    let health = health(cluster).await;
+    assert!(health.alarms.keys().all(|it| it.name == "shards_missing"), "{health:?}");
+    assert_eq!(health.is_writable(), health.alarms.is_empty(), "{health:?}");
+    let shards = health.unavailable_shards.iter().map(|it| it.0).collect();
+    (shards, health.alarms.into_keys().map(|it| it.message).collect())
+}
+
+fn move_to(shard: u32, to: GroupId) -> MapChange {
+    MapChange::Move { shard: ShardId(shard), to }
+}
+
+/// Starts a cluster whose group 3 runs on the nodes 4 and 5, with 1 in each counter. Returns a shard of that
+/// group, and one of group 1.
+async fn start(simulator: &SimRuntime) -> (Cluster, u32, u32) {
+    let cluster = Cluster::new(simulator);
+    // A log can lose only the entries after its snapshot.
+    cluster.configure(|config| config.snapshot_entries = 10_000);
+    for id in NODES {
+        cluster.restart(id).await;
+    }
+    cluster.settled().await;
+    let map = cluster.change(join(3, &[4, 5])).await;
+    increment_all(&cluster.node(1)).await;
+    cluster.sleep(1000).await;
+    let shard_in = |group| map.placements().find(|(_, it)| it.group == group).unwrap().0.0;
+    (cluster, shard_in(GROUP), shard_in(GroupId(1)))
+}
+
+async fn last_entry(cluster: &Cluster, group: GroupId) -> LogId {
+    cluster.leader(group).await.unwrap().0.last_log_id
+}
+
+async fn cut_log(cluster: &Cluster, id: NodeId, group: GroupId, last: LogId) -> Storages {
+    cluster.crash(id);
+    let mut storages = cluster.machines[&id].open(group).unwrap();
+    let cut = LogWrite { truncate_from: Some(last.index.next()), ..LogWrite::default() };
+    storages.log.write(&[cut]).await.unwrap();
+    storages.log.record_applied(last).await;
+    storages
+}
+
+/// Recovers group 3 from node 4, whose log ends at `last`.
+async fn recover(cluster: &Cluster, last: LogId) {
+    cluster.crash(NodeId(5));
+    cluster.machines[&NodeId(5)].remove(GROUP).unwrap();
+    let Storages { mut log, .. } = cut_log(cluster, NodeId(4), GROUP, last).await;
+    ClusterRecovery::inspect(&mut *log, None).await.unwrap().force_new_cluster(NodeId(4)).await.unwrap();
+    drop(log);
+    for id in [4, 5] {
+        cluster.restart(NodeId(id)).await;
+        cluster.sleep(5000).await;
+    }
+}
+
+async fn cut_map(cluster: &Cluster, last: LogId) {
+    for id in NODES {
+        cut_log(cluster, id, MAP_GROUP, last).await;
+    }
+    for id in NODES {
+        *cluster.machines[&id].hanging_log.lock().unwrap() = None;
+        cluster.restart(id).await;
+    }
+    cluster.sleep(5000).await;
+}
+
+#[test]
+fn a_shard_whose_arrival_is_lost_fails_health_until_it_is_restored() {
+    // The survivor has none of the move, or the first part of the shard.
+    for (kept_entries, moves_on) in [(0, false), (1, false), (0, true)] {
+        simulate(1, async |simulator| {
+            let (cluster, _, shard) = start(&simulator).await;
+            let (node, mut last) = (cluster.node(1), last_entry(&cluster, GROUP).await);
+            last.index.0 += kept_entries;
+            let file = save(&node).await;
+            cluster.change(move_to(shard, GROUP)).await;
+            assert_eq!(node.write(Increment(key_in(shard))).await, Ok(2));
+            let lost_position = node.query(Some(key_in(shard))).await.unwrap().last;
+            recover(&cluster, last).await;
+            if moves_on {
+                node.change(move_to(shard, GroupId(2))).await.unwrap();
+                cluster.sleep(5000).await;
+            }
+
+            let (shards, alarm) = missing(&cluster).await;
+            assert_eq!(shards, [shard]);
+            assert!(alarm.contains(&format!("shard {shard}. Run `raftctl shard restore`")), "{alarm}");
+            let error = node.write(Increment(key_in(shard))).await.unwrap_err().to_string();
+            assert!(moves_on || error.contains("group 3 lacks shard"), "{error}");
+            for other in (0..SHARDS).filter(|it| *it != shard) {
+                assert_eq!(node.write(Increment(key_in(other))).await, Ok(2));
+            }
+
+            send_shards(&node, &file).await;
+            cluster.settled().await;
+            cluster.sleep(2000).await;
+            assert_eq!(missing(&cluster).await, Default::default());
+            assert_eq!(node.write(Increment(key_in(shard))).await, Ok(2));
+            assert!(node.query(Some(key_in(shard))).await.unwrap().last > lost_position);
+            send_shards(&node, &file).await;
+            assert_eq!(values(&node).await, [2; SHARDS as usize]);
+            try_save(&node, Consistency::Linearizable).await.unwrap();
+        });
+    }
+}
+
+#[test]
+fn a_shard_that_has_left_and_returned_in_the_lost_entries_continues() {
+    simulate(1, async |simulator| {
+        let (cluster, shard, _) = start(&simulator).await;
+        let (node, last) = (cluster.node(1), last_entry(&cluster, GROUP).await);
+        for group in [GroupId(1), GROUP] {
+            cluster.change(move_to(shard, group)).await;
+        }
+        recover(&cluster, last).await;
+        assert_eq!(missing(&cluster).await, Default::default());
+        assert_eq!(node.write(Increment(key_in(shard))).await, Ok(2));
+        try_save(&node, Consistency::Linearizable).await.unwrap();
+        cluster.change(move_to(shard, GroupId(2))).await;
+        assert_eq!(node.write(Increment(key_in(shard))).await, Ok(3));
+    });
+}
+
+#[test]
+fn a_group_deletes_a_shard_whose_departure_it_has_lost() {
+    simulate(1, async |simulator| {
+        let (cluster, shard, _) = start(&simulator).await;
+        let node = cluster.node(1);
+        node.write(SetAlarm(key_in(shard), Duration::from_secs(60))).await.unwrap();
+        cluster.sleep(1000).await;
+        let last = last_entry(&cluster, GROUP).await;
+        cluster.change(move_to(shard, GroupId(1))).await;
+        assert_eq!(node.write(Increment(key_in(shard))).await, Ok(2));
+        recover(&cluster, last).await;
+
+        let last = last_entry(&cluster, GROUP).await;
+        cluster.sleep(120_000).await;
+        assert_eq!(last_entry(&cluster, GROUP).await, last, "the old copy has fired its deadline");
+        cluster.change(move_to(shard, GROUP)).await;
+        assert_eq!(node.write(Increment(key_in(shard))).await, Ok(3));
+    });
+}
+
+#[test]
+fn a_frozen_shard_moves_although_the_map_has_lost_its_move() {
+    simulate(1, async |simulator| {
+        let (cluster, _, shard) = start(&simulator).await;
+        let last = last_entry(&cluster, MAP_GROUP).await;
+        for id in [4, 5] {
+            *cluster.machines[&NodeId(id)].hanging_log.lock().unwrap() = Some(GROUP);
+        }
+        cluster.node(1).change(move_to(shard, GROUP)).await.unwrap();
+        cluster.sleep(1000).await;
+        cut_map(&cluster, last).await;
+        assert_eq!(cluster.node(1).write(Increment(key_in(shard))).await, Ok(2));
+        assert_eq!(cluster.settled().await.shards[shard as usize].group, GROUP);
+    });
+}
+
+#[test]
+fn health_names_a_group_that_the_map_has_lost() {
+    simulate(1, async |simulator| {
+        let (cluster, ..) = start(&simulator).await;
+        let last = last_entry(&cluster, MAP_GROUP).await;
+        let map = cluster.change(join(4, &[1, 2])).await;
+        let moved = map.placements().filter(|(_, it)| it.group == GroupId(4)).map(|(shard, _)| shard.0);
+        increment_all(&cluster.node(1)).await;
+        cut_map(&cluster, last).await;
+        let (shards, alarm) = missing(&cluster).await;
+        assert_eq!(shards, Vec::from_iter(moved));
+        assert!(alarm.contains("lacks group 4, repeat its `raftctl shard join`"), "{alarm}");
+
+        cluster.change(join(4, &[1, 2])).await;
+        cluster.sleep(5000).await;
+        assert_eq!(missing(&cluster).await, Default::default());
+        assert_eq!(values(&cluster.node(1)).await, [2; SHARDS as usize]);
+    });
+}
+
+#[test]
+fn a_leader_with_a_late_map_reports_no_missing_shard() {
+    for seed in 0..8 {
+        simulate(seed, async |simulator| {
+            let (cluster, shard, _) = start(&simulator).await;
+            for (group, leader) in [(0, 1), (1, 1), (3, 4)] {
+                cluster.elect(group, leader).await;
+            }
+            *cluster.machines[&NodeId(5)].hanging_log.lock().unwrap() = Some(MAP_GROUP);
+            cluster.change(move_to(shard, GroupId(1))).await;
+            cluster.node(1).change(move_to(shard, GROUP)).await.unwrap();
+            cluster.sleep(seed * 4).await;
+            let is_done = Cell::new(false);
+            let watch = async {
+                while !is_done.get() {
+                    assert_eq!(cluster.groups(5).evidence().await.missing_shards, BTreeSet::new());
+                    cluster.sleep(1).await;
+                }
+            };
+            let elect = async {
+                cluster.elect(3, 5).await;
+                is_done.set(true);
+            };
+            future::join(watch, elect).await;
+        });
+    }
+}
+
+/// Moves shard 0 to the other group `moves` times, and then cuts these moves from the log of the map. Returns
+/// the group that serves the shard, whose counter is 2.
+async fn lose_moves(cluster: &Cluster, moves: usize) -> GroupId {
+    assert_eq!(cluster.node(1).write(Increment(key_in(0))).await, Ok(1));
+    let mut group = cluster.settled().await.shards[0].group;
+    let last = last_entry(cluster, MAP_GROUP).await;
+    for _ in 0..moves {
+        group = GroupId(3 - group.0);
+        cluster.change(move_to(0, group)).await;
+    }
+    assert_eq!(cluster.node(1).write(Increment(key_in(0))).await, Ok(2));
+    cluster.sleep(2000).await;
+    cut_map(cluster, last).await;
+    group
+}
+
+#[test]
+fn a_group_repeats_a_move_that_the_map_has_lost() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::start(&simulator).await;
+        let group = lose_moves(&cluster, 1).await;
+        assert_eq!(cluster.settled().await.shards[0].group, group);
+        cluster.change(leave(group.0)).await;
+        assert_eq!(cluster.node(1).write(Increment(key_in(0))).await, Ok(3));
+    });
+}
+
+#[test]
+fn a_group_does_not_leave_with_a_shard_after_the_map_has_lost_two_moves() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::start(&simulator).await;
+        let group = lose_moves(&cluster, 2).await;
+        cluster.node(1).change(leave(group.0)).await.unwrap();
+        cluster.sleep(20_000).await;
+        assert_eq!(cluster.node(1).write(Increment(key_in(0))).await, Ok(3));
+    });
+}
