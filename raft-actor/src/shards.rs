@@ -42,6 +42,7 @@ mod keys;
 mod map;
 mod migration;
 mod mismatch;
+mod missing;
 mod node;
 mod peers;
 mod repair;

@@ -167,7 +167,9 @@ impl Search<'_> {
                 (Ok(Found::Deleted(next)), _) => next,
                 (Ok(Found::NotOpened), Some(frozen)) => break frozen,
                 (Err(_), Some(frozen)) if self.is_stale() && !self.router.peers.is_closed() => break frozen,
-                (Ok(Found::NotOpened), None) => return Err(format!("group {} lacks it", owner.group)),
+                (Ok(Found::NotOpened), None) => {
+                    return Err(format!("group {} lacks it; see `raftctl health`", owner.group));
+                }
                 (Err(reason), _) => return Err(reason),
             };
         };

@@ -14,7 +14,7 @@ use crate::{
     error::ReadError,
     groups::Groups,
     message::Envelope,
-    node::{Consistency, running_groups::Extension},
+    node::{AnyNode, Consistency, running_groups::Extension},
     runtime::{BoxFuture, Watch, on_worker},
     status::{Alarm, Evidence, Impact, ShardLayout},
     storage::GroupStorage,
@@ -99,9 +99,10 @@ impl Extension for ShardExtension {
             ..Evidence::default()
         };
         if let Some(router) = self.source.upgrade() {
-            for (group, missing) in &router.routes().missing {
-                evidence.missing_shards.extend(missing.shards());
-                evidence.alarms.extend(missing.alarms(*group));
+            let routes = router.routes();
+            let is_running = |group: &GroupId| routes.replicas.get(group).is_some_and(|it| !it.has_stopped());
+            for (group, absences) in routes.absences.iter().filter(|(group, _)| is_running(group)) {
+                absences.add_to(&mut evidence, *group);
             }
         }
         evidence

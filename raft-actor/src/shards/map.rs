@@ -7,7 +7,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::MAP_GROUP;
+use super::{MAP_GROUP, data_group::Owner};
 use crate::{
     entry::SnapshotView,
     error::WriteError,
@@ -240,6 +240,13 @@ impl ShardMap {
         self.groups.iter().filter(|(_, group)| group.state == GroupState::Active).map(|(id, _)| *id)
     }
 
+    /// Returns the group for a lost move from `from` to `to`. Another one replaces `to` only if it is gone,
+    /// because it may have the shard.
+    pub(super) fn receiver(&self, from: GroupId, to: GroupId) -> Option<GroupId> {
+        let is_gone = to == from || self.former_groups.contains(&to);
+        self.active_groups().find(|group| *group != from && (is_gone || *group == to))
+    }
+
     pub(super) fn placement(&self, shard: ShardId) -> Result<Placement, String> {
         self.shards
             .get(shard.0 as usize)
@@ -445,6 +452,15 @@ impl Placement {
 
     fn awaiting(group: GroupId, generation: u64) -> Placement {
         Placement { awaits_backup: true, ..Placement::new(group, generation) }
+    }
+
+    pub(super) fn owner(&self) -> Owner {
+        Owner { generation: self.generation, group: self.group }
+    }
+
+    /// Returns whether the group has opened this generation, unless it is the first one.
+    pub(super) fn has_data(&self) -> bool {
+        !self.awaits_backup || self.moving_to.is_some()
     }
 
     /// Returns the group that has the shard after the move in progress, if there is one.

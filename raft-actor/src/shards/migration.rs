@@ -1,26 +1,30 @@
 //! The task of a data group's leader: it compares the shards of the group with the map, pulls those that are
 //! moving to the group, and deletes those that have left.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use super::{
-    data_group::{GroupCommand, Owner, Stage, Step},
+    data_group::{GroupCommand, Stage, Step},
     map::{GroupState, MapCommand, MapMachine, Placement, ShardMap},
-    mismatch::Missing,
     replica::Replica,
-    requests::Reply,
-    routing::{Router, Target},
+    requests::{Reply, Request},
+    routing::{Router, Target, WAIT_MAX},
     transfer::{ShardCopy, Transfer},
 };
 use crate::{
+    error::WriteError,
     node::{Leading, Untyped},
     runtime::{Backoff, timeout},
     types::{GroupId, LogIndex, ShardId},
 };
 
 /// The limits for the delay after a step has failed.
-const RETRY_MIN: Duration = Duration::from_millis(50);
-const RETRY_MAX: Duration = Duration::from_secs(1);
+pub(super) const RETRY_MIN: Duration = Duration::from_millis(50);
+pub(super) const RETRY_MAX: Duration = Duration::from_secs(1);
 
 pub(super) type Error = Box<dyn std::error::Error + Send + Sync>;
 
@@ -56,11 +60,6 @@ impl Migrations {
     /// linearizable read in every group.
     async fn wait_for_work(&self, mut known: Arc<ShardMap>, stored: &BTreeSet<ShardId>) {
         let group: GroupId = self.replica.group();
-        // A missing shard can return without such a change.
-        if self.router.routes().missing.contains_key(&group) {
-            timeout(self.router.runtime(), RETRY_MAX, self.router.map_changed(&known)).await;
-            return;
-        }
         let is_here = |placement: &Placement| placement.group == group || placement.moving_to == Some(group);
         loop {
             self.router.map_changed(&known).await;
@@ -90,23 +89,54 @@ impl Migrations {
         if map.groups.get(&group).is_some_and(|group| group.state == GroupState::Starting) {
             self.router.map_node.write(MapCommand::Started(group)).await??;
         }
-        let stages = self.replica.read(|shards| shards.stages()).await?;
-        self.resolve_mismatches(map, &stages).await?;
-        let mut new = Vec::new();
-        for (shard, placement) in map.placements() {
-            match stages.get(&shard) {
-                None if placement.group == group && placement.generation == 1 => new.push(shard),
-                Some(&(generation, Stage::Frozen { .. })) if generation < placement.generation => {
-                    self.step(shard, generation, Step::Delete).await?;
-                }
-                _ => {}
-            }
+        let mut stages = self.replica.read(|shards| shards.stages()).await?;
+        // The files of a group that was given up can be newer than the backup, so they must not change.
+        if !map.groups.contains_key(&group) {
+            return Ok(stages.into_keys().collect());
         }
+        let is_new = |(shard, it): &(ShardId, Placement)| {
+            it.group == group && it.generation == 1 && !stages.contains_key(shard)
+        };
+        let new = Vec::from_iter(map.placements().filter(is_new).map(|(shard, _)| shard));
         if !new.is_empty() {
             self.replica.write_in(self.leading.fence(), GroupCommand::Create(new)).await?;
         }
-        self.pull_all(map).await?;
+        self.resolve_mismatches(map, &mut stages).await?;
+        let deleted = self.delete_all(map, &stages).await;
+        self.pull_all(map).await.and(deleted)?;
         Ok(stages.into_keys().collect())
+    }
+
+    /// Deletes the frozen copies of the shards that have left. The map is no proof of a newer copy, because
+    /// the next group can lose it in a recovery.
+    async fn delete_all(
+        &self,
+        map: &ShardMap,
+        stages: &BTreeMap<ShardId, (u64, Stage)>,
+    ) -> Result<(), Error> {
+        let mut silent = BTreeSet::new();
+        for (shard, placement) in map.placements().filter(|(_, it)| it.has_data()) {
+            let Some(&(generation, Stage::Frozen { .. })) = stages.get(&shard) else { continue };
+            if generation >= placement.generation || silent.contains(&placement.group) {
+                continue;
+            }
+            // A member runs this request only after it has opened the generation.
+            let owner = Target { shard, owner: placement.owner(), waits: true };
+            let probe = self.router.send_to_group(owner, Request::Release);
+            let is_replaced = match timeout(self.router.runtime(), 2 * WAIT_MAX, probe).await {
+                // Release 0.1.1 does not know the request.
+                Some(Ok(Reply::Release(_)) | Err(WriteError::Malformed)) => true,
+                Some(Ok(_)) => self.offer_copy(shard, generation).await?,
+                Some(Err(_)) | None => false,
+            };
+            match is_replaced {
+                true => self.step(shard, generation, Step::Delete).await?,
+                false => _ = silent.insert(placement.group),
+            }
+        }
+        silent.first().map_or(Ok(()), |group| {
+            Err(format!("cannot delete a shard's old copy until group {group} confirms its own").into())
+        })
     }
 
     /// Pulls one shard at a time, so that the others are served in the meantime.
@@ -116,8 +146,7 @@ impl Migrations {
         for (shard, placement) in map.placements().filter(|(_, shard)| shard.moving_to == Some(group)) {
             let (from, generation) = (placement.group, placement.generation + 1);
             let failed = |error| Error::from(format!("cannot pull shard {shard} from group {from}: {error}"));
-            let owner = Owner { generation: placement.generation, group: from };
-            let source = Target { shard, owner, waits: false };
+            let source = Target { shard, owner: placement.owner(), waits: false };
             if !self.replica.read(move |shards| shards.has_opened(shard, generation)).await? {
                 if unavailable.contains(&from) {
                     continue;
@@ -191,13 +220,6 @@ impl Migrations {
         step_result(
             self.replica.write_in(self.leading.fence(), GroupCommand::Step(shard, generation, step)).await?,
         )
-    }
-}
-
-/// Only the current leader reports missing shards.
-impl Drop for Migrations {
-    fn drop(&mut self) {
-        self.report(Missing::default());
     }
 }
 

@@ -15,6 +15,7 @@ use super::{
     extension::ShardExtension,
     map::{DataGroup, MapCommand, MapMachine, ShardMap},
     migration::Migrations,
+    missing::{self, Absences},
     repair::repair,
     replica::Replica,
     routing::Router,
@@ -251,7 +252,11 @@ impl Replicas {
             let mut routes = router.routes();
             replica.set_cluster_version(routes.decided_version);
             routes.replicas.insert(id, replica.clone());
+            routes.absences.insert(id, Absences::unchecked(&router.map.get(), id));
         }
+        let (node, watch) = (replica.node.clone(), missing::watch(router.clone(), replica.clone()));
+        let watch = async move { until(node.stopped(), watch).await.unwrap_or(()) };
+        router.runtime().spawn("missing shards", Affinity::Group(id), Box::pin(watch));
         let watch = unreadable::watch(router.clone(), replica.clone(), impairment);
         router.runtime().spawn("unreadable shards", Affinity::Group(id), Box::pin(watch));
         replica.clone().while_leading_inline("migrations", move |leading| {

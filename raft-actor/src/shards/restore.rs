@@ -2,7 +2,7 @@
 //!
 //! The map marks these shards as awaiting a backup, with a generation that no group has served. They then
 //! travel through the log like moving shards. Nodes reject their requests until the map has removed the mark.
-//! A shard whose [arrival its group has lost](super::mismatch) needs no mark, and keeps its generation.
+//! A [missing](super::missing) shard needs no mark.
 
 use std::{
     fs::File,
@@ -18,9 +18,10 @@ use super::{
     Sharded, ShardedNode,
     application::Application,
     backup::problem,
-    copies::BackupRequest,
+    copies::{BackupRequest, CopyInfo},
     data_group::Owner,
-    map::{MapCommand, MapError, MapMachine, Placement, SHARDS_MAX, ShardMap},
+    map::{MapChange, MapCommand, MapError, MapMachine, Placement, SHARDS_MAX, ShardMap},
+    missing::Absence,
     peers::unreachable,
     requests::{Reply, Request},
     routing::{Outcome, Router, Target, write_error},
@@ -156,21 +157,33 @@ impl Router {
         Ok(awaits_backup.then_some(Target { shard, owner: Owner { generation, group }, waits: false }))
     }
 
-    /// Returns where a shard must be restored, if its group has lost its arrival. An unavailable group does
-    /// not count, so that a caller can send all shards of a backup.
-    async fn not_arrived(&self, shard: ShardId) -> Result<Option<Target>, MapError> {
-        let Placement { group, generation, awaits_backup, .. } = self.read_placement(shard).await?;
-        let target = Target { shard, owner: Owner { generation, group }, waits: false };
-        let is_missing = generation > 1
-            && !awaits_backup
-            && match self.send_to_group(target, Request::Index(None)).await {
-                Ok(Reply::Redirect(next)) => next.is_none_or(|next| next.generation <= generation),
-                _ => false,
-            };
-        Ok(is_missing.then_some(target))
+    /// Returns where a shard must be restored if it is [missing](super::missing). An unavailable group is no
+    /// error, so that a caller can send all shards of a backup.
+    pub(super) async fn lost(&self, shard: ShardId) -> Result<Option<Target>, MapError> {
+        let placement = self.read_placement(shard).await?;
+        let target = Target { shard, owner: placement.owner(), waits: false };
+        let is_redirected =
+            async || matches!(self.send_to_group(target, Request::Index(None)).await, Ok(Reply::Redirect(_)));
+        if !placement.has_data() || !is_redirected().await {
+            return Ok(None);
+        }
+        let map = self.read_map().await.map_err(write_error)?;
+        let Ok(Some(Absence::Lost(last))) = self.search(&map, shard, placement).await else {
+            return Ok(None);
+        };
+        if last == target.owner {
+            return Ok(Some(target));
+        }
+        // The map has lost moves too. Its group can't open a generation twice, so the shard must move on.
+        let no_group = || format!("no group can take shard {shard}; start one with `raftctl shard join`");
+        let to = placement.moving_to.or(map.receiver(placement.group, last.group));
+        let to = to.ok_or_else(|| MapError::Refused(no_group()))?;
+        let change = MapCommand::Change(MapChange::Move { shard, to });
+        self.map_node.write(change).await?.map_err(MapError::Refused)?;
+        Ok(Some(Target { owner: Owner { generation: placement.generation + 1, group: to }, ..target }))
     }
 
-    async fn install(&self, target: Target, is_start: bool, data: Bytes) -> Result<(), MapError> {
+    pub(super) async fn install(&self, target: Target, is_start: bool, data: Bytes) -> Result<(), MapError> {
         for (number, part) in data.chunks(self.part_bytes() as usize).enumerate() {
             let is_first: bool = is_start && number == 0;
             self.send_step(target, BackupRequest::Install { is_first, part: data.slice_ref(part) }).await?;
@@ -178,9 +191,9 @@ impl Router {
         Ok(())
     }
 
-    async fn open(&self, target: Target, version: u32, checksum: u32) -> Result<(), MapError> {
+    pub(super) async fn open(&self, target: Target, version: u32, checksum: u32) -> Result<(), MapError> {
         self.send_step(target, BackupRequest::Open { checksum, version }).await?;
-        tracing::info!(shard = %target.shard, group = %target.owner.group, "a shard was restored from a backup");
+        tracing::info!(shard = %target.shard, group = %target.owner.group, "a shard was restored");
         Ok(())
     }
 
@@ -250,11 +263,15 @@ impl Router {
     pub(super) async fn frozen_for(&self, source: Target) -> Result<GroupId, String> {
         let look: BackupRequest = BackupRequest::Take { backup: 0, consistency: Consistency::Local };
         for node in self.members(source.owner.group) {
-            if let Ok(Reply::Copy(copy)) =
-                self.send_to_node(node, source, Request::Backup(look.clone())).await
-                && let Some(group) = copy.frozen_for.filter(|_| copy.generation == source.owner.generation)
-            {
-                return Ok(group);
+            match self.send_to_node(node, source, Request::Backup(look.clone())).await {
+                Ok(Reply::Copy(CopyInfo { generation, frozen_for: Some(group), .. }))
+                    if generation == source.owner.generation =>
+                {
+                    return Ok(group);
+                }
+                // The group has deleted the shard in a move that the map has lost.
+                Ok(Reply::Redirect(Some(next))) => return Ok(next.group),
+                _ => {}
             }
         }
         Err("no member of that group reports the frozen shard".to_owned())
@@ -274,8 +291,8 @@ impl<S: Sharded> ShardedNode<S> {
         self.0.give_up_group(group).await
     }
 
-    /// Stores the next part of [`SavedShard::data`] for a shard that awaits a backup, or whose data its
-    /// group [has lost](crate::status::Evidence::missing_shards). Does nothing for any other shard.
+    /// Stores the next part of [`SavedShard::data`] for a shard that awaits a backup, or that is
+    /// [missing](crate::status::Evidence::missing_shards). Does nothing for any other shard.
     ///
     /// # Errors
     ///
@@ -340,8 +357,8 @@ impl Router {
         part: Bytes,
     ) -> BoxFuture<'_, Result<(), MapError>> {
         Box::pin(async move {
-            let target = match self.awaiting(shard).await? {
-                None => self.not_arrived(shard).await?,
+            let target = match self.lost(shard).await? {
+                None => self.awaiting(shard).await?,
                 target => target,
             };
             let Some(target) = target else { return Ok(()) };
@@ -351,12 +368,12 @@ impl Router {
 
     fn open_shard(&self, shard: ShardId, version: u32, checksum: u32) -> BoxFuture<'_, Result<(), MapError>> {
         Box::pin(async move {
-            if let Some(target) = self.awaiting(shard).await? {
-                self.open(target, version, checksum).await?;
-                return self.remove_mark(target).await;
+            if let Some(target) = self.lost(shard).await? {
+                return self.open(target, version, checksum).await;
             }
-            let Some(target) = self.not_arrived(shard).await? else { return Ok(()) };
-            self.open(target, version, checksum).await
+            let Some(target) = self.awaiting(shard).await? else { return Ok(()) };
+            self.open(target, version, checksum).await?;
+            self.remove_mark(target).await
         })
     }
 }

@@ -16,7 +16,7 @@ use super::{
     copies::Copies,
     data_group::{Export, GroupCommand, Owner},
     map::{MapMachine, ShardMap},
-    mismatch::Missing,
+    missing::Absences,
     peers::{Peers, unreachable},
     replica::Replica,
     requests::{Reply, Request},
@@ -86,14 +86,14 @@ pub(super) struct Router {
 pub(super) struct Routes {
     /// The data groups that run on this node.
     pub(super) replicas: BTreeMap<GroupId, Replica>,
+    /// The shards that each of them has not found.
+    pub(super) absences: BTreeMap<GroupId, Absences>,
     /// The last known leader of each group.
     pub(super) leaders: BTreeMap<GroupId, NodeId>,
     /// The [version of the cluster](super::versions), or 0 until this node knows one above 1.
     pub(super) decided_version: u32,
     /// How often this node has asked all others for their versions.
     pub(super) version_rounds: u32,
-    /// The groups that this node leads, if they lack shards.
-    pub(super) missing: BTreeMap<GroupId, Missing>,
     pub(super) trials: Trials,
     pub(super) copies: Copies,
 }
@@ -162,13 +162,13 @@ impl Router {
         loop {
             let placement = self.known_map().await?.placement(shard);
             let placement = placement.map_err(|reason| WriteError::Rejected { reason })?;
-            let owner = Owner { generation: placement.generation, group: placement.group };
+            let owner = placement.owner();
             // The map is right about its generation. A redirect can name a group that was given up.
             let owner = redirect.filter(|it| it.generation > owner.generation).unwrap_or(owner);
             let target = Target { shard, owner, waits: redirect.is_some() };
-            let outcome: Outcome = match placement.awaits_backup && placement.moving_to.is_none() {
-                true => Err(unreachable(format!("shard {shard} awaits its data from a backup"))),
-                false => self.send_to_group(target, request.clone()).await,
+            let outcome: Outcome = match placement.has_data() {
+                true => self.send_to_group(target, request.clone()).await,
+                false => Err(unreachable(format!("shard {shard} awaits its data from a backup"))),
             };
             let error = match outcome {
                 Ok(Reply::Redirect(Some(next))) if next.generation > owner.generation => {
@@ -178,7 +178,7 @@ impl Router {
                 Ok(Reply::Redirect(_)) => {
                     redirect = Some(owner);
                     let group = owner.group;
-                    unreachable(match placement.moving_to.is_none() && group == placement.group {
+                    unreachable(match owner == placement.owner() {
                         true => {
                             format!("group {group} lacks shard {shard}; if this lasts, run `raftctl health`")
                         }

@@ -163,7 +163,7 @@ impl<'a> Transfer<'a> {
     }
 }
 
-fn export(offset: u64, bytes_max: u64) -> Request {
+pub(super) fn export(offset: u64, bytes_max: u64) -> Request {
     Request::Export { offset, bytes_max }
 }
 

@@ -22,10 +22,13 @@ pub struct Evidence {
     /// Whether a sharded node has started without the files of any data group, and has no shard map yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) lacks_data_groups: bool,
-    /// The shards that the map assigns to a group which this process leads, but which does not serve them.
-    /// This happens only after that group or the map has lost committed entries.
+    /// The shards of this process's groups that need a backup, because no group has them. This happens only
+    /// after a group has lost committed entries.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub missing_shards: BTreeSet<ShardId>,
+    /// The other shards of each group that its replica has not found, for example just after its start.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) unconfirmed_shards: BTreeMap<GroupId, BTreeSet<ShardId>>,
     /// Problems outside of Raft.
     pub alarms: Vec<Alarm>,
     /// Risks that an operator may have chosen, so the cluster stays healthy. Each has a name and a message,

@@ -15,8 +15,8 @@ pub struct Health {
     pub alarms: BTreeMap<Alarm, BTreeSet<NodeId>>,
     /// Whether the application is sharded, but no node has reported the map.
     pub lacks_map: bool,
-    /// The shards that need a group that is not writable, that await a backup, or that are
-    /// [missing](Evidence::missing_shards).
+    /// The shards that need a group that is not writable, that await a backup, or that their group has not
+    /// found.
     pub unavailable_shards: BTreeSet<ShardId>,
 }
 
@@ -40,6 +40,8 @@ impl Health {
             let group = GroupHealth::of(&statuses, &assigned, id == GroupId(0));
             let shards = layout.and_then(|layout| layout.shards.get(&id)).filter(|_| !group.is_writable);
             health.unavailable_shards.extend(shards.into_iter().flatten());
+            let of_leader = group.leader.and_then(|it| nodes.get(&it)?.unconfirmed_shards.get(&id));
+            health.unavailable_shards.extend(of_leader.into_iter().flatten());
             health.groups.insert(id, group);
         }
         let has_versions = nodes.values().any(|evidence| evidence.framework_version.is_some());

@@ -1,6 +1,6 @@
 //! A data group or the shard map loses committed entries, as in a recovery from a survivor.
 
-use std::{cell::Cell, collections::BTreeSet, time::Duration};
+use std::{cell::Cell, collections::BTreeSet, pin::pin, time::Duration};
 
 use futures_util::future;
 use raft_actor::{
@@ -15,7 +15,7 @@ use raft_actor::{
 use raft_actor_testkit::SimRuntime;
 
 use super::{
-    backups::{increment_all, save, send_shards, try_save, values},
+    backups::{increment_all, save, send_all, try_save, values},
     cluster::{Cluster, NODES, SHARDS, join, leave},
     counters::Command::{Increment, SetAlarm},
     releases::key_in,
@@ -32,7 +32,6 @@ async fn health(cluster: &Cluster) -> Health {
 /// Returns the unavailable shards, and the messages of the alarms.
 async fn missing(cluster: &Cluster) -> (Vec<u32>, String) {
     let health = health(cluster).await;
-    assert!(health.alarms.keys().all(|it| it.name == "shards_missing"), "{health:?}");
     assert_eq!(health.is_writable(), health.alarms.is_empty(), "{health:?}");
     let shards = health.unavailable_shards.iter().map(|it| it.0).collect();
     (shards, health.alarms.into_keys().map(|it| it.message).collect())
@@ -72,13 +71,17 @@ async fn cut_log(cluster: &Cluster, id: NodeId, group: GroupId, last: LogId) -> 
     storages
 }
 
+/// Makes the stopped node 4 the only member of a group, with a log that ends at `last`.
+async fn force(cluster: &Cluster, group: GroupId, last: LogId) {
+    cluster.crash(NodeId(5));
+    cluster.machines[&NodeId(5)].remove(group).unwrap();
+    let Storages { mut log, .. } = cut_log(cluster, NodeId(4), group, last).await;
+    ClusterRecovery::inspect(&mut *log, None).await.unwrap().force_new_cluster(NodeId(4)).await.unwrap();
+}
+
 /// Recovers group 3 from node 4, whose log ends at `last`.
 async fn recover(cluster: &Cluster, last: LogId) {
-    cluster.crash(NodeId(5));
-    cluster.machines[&NodeId(5)].remove(GROUP).unwrap();
-    let Storages { mut log, .. } = cut_log(cluster, NodeId(4), GROUP, last).await;
-    ClusterRecovery::inspect(&mut *log, None).await.unwrap().force_new_cluster(NodeId(4)).await.unwrap();
-    drop(log);
+    force(cluster, GROUP, last).await;
     for id in [4, 5] {
         cluster.restart(NodeId(id)).await;
         cluster.sleep(5000).await;
@@ -116,20 +119,20 @@ fn a_shard_whose_arrival_is_lost_fails_health_until_it_is_restored() {
 
             let (shards, alarm) = missing(&cluster).await;
             assert_eq!(shards, [shard]);
-            assert!(alarm.contains(&format!("shard {shard}. Run `raftctl shard restore`")), "{alarm}");
+            assert!(alarm.contains(&format!("lost shard {shard}. Run `raftctl shard restore`")), "{alarm}");
             let error = node.write(Increment(key_in(shard))).await.unwrap_err().to_string();
-            assert!(moves_on || error.contains("group 3 lacks shard"), "{error}");
+            assert!(error.contains("group 3 lacks shard"), "{error}");
             for other in (0..SHARDS).filter(|it| *it != shard) {
                 assert_eq!(node.write(Increment(key_in(other))).await, Ok(2));
             }
 
-            send_shards(&node, &file).await;
+            send_all(&node, &file).await;
             cluster.settled().await;
             cluster.sleep(2000).await;
             assert_eq!(missing(&cluster).await, Default::default());
             assert_eq!(node.write(Increment(key_in(shard))).await, Ok(2));
             assert!(node.query(Some(key_in(shard))).await.unwrap().last > lost_position);
-            send_shards(&node, &file).await;
+            send_all(&node, &file).await;
             assert_eq!(values(&node).await, [2; SHARDS as usize]);
             try_save(&node, Consistency::Linearizable).await.unwrap();
         });
@@ -138,18 +141,115 @@ fn a_shard_whose_arrival_is_lost_fails_health_until_it_is_restored() {
 
 #[test]
 fn a_shard_that_has_left_and_returned_in_the_lost_entries_continues() {
+    // The survivor still serves its copy, or has frozen it.
+    for kept_entries in [0, 1] {
+        simulate(1, async |simulator| {
+            let (cluster, shard, _) = start(&simulator).await;
+            let (node, mut last) = (cluster.node(1), last_entry(&cluster, GROUP).await);
+            for group in [GroupId(1), GROUP] {
+                cluster.change(move_to(shard, group)).await;
+            }
+            last.index.0 += kept_entries;
+            recover(&cluster, last).await;
+            assert_eq!(missing(&cluster).await, Default::default());
+            assert_eq!(node.write(Increment(key_in(shard))).await, Ok(2));
+            try_save(&node, Consistency::Linearizable).await.unwrap();
+            cluster.change(move_to(shard, GroupId(2))).await;
+            assert_eq!(node.write(Increment(key_in(shard))).await, Ok(3));
+        });
+    }
+}
+
+#[test]
+fn the_only_copy_of_a_shard_replaces_the_one_that_its_next_group_has_lost() {
     simulate(1, async |simulator| {
-        let (cluster, shard, _) = start(&simulator).await;
-        let (node, last) = (cluster.node(1), last_entry(&cluster, GROUP).await);
-        for group in [GroupId(1), GROUP] {
-            cluster.change(move_to(shard, group)).await;
-        }
+        let (cluster, ..) = start(&simulator).await;
+        let (node, next) = (cluster.node(1), GroupId(4));
+        let map = cluster.change(join(4, &[4, 5])).await;
+        let shard = map.placements().find(|(_, it)| it.group == GROUP).unwrap().0.0;
+        cluster.sleep(1000).await;
+        let (last, last_of_next) = (last_entry(&cluster, GROUP).await, last_entry(&cluster, next).await);
+        cluster.change(move_to(shard, next)).await;
+        force(&cluster, next, last_of_next).await;
         recover(&cluster, last).await;
         assert_eq!(missing(&cluster).await, Default::default());
-        assert_eq!(node.write(Increment(key_in(shard))).await, Ok(2));
-        try_save(&node, Consistency::Linearizable).await.unwrap();
+        assert_eq!(values(&node).await, [1; SHARDS as usize]);
+        cluster.change(move_to(shard, GROUP)).await;
+    });
+}
+
+#[test]
+fn health_never_overlooks_a_missing_shard() {
+    simulate(1, async |simulator| {
+        let (cluster, _, shard) = start(&simulator).await;
+        let last = last_entry(&cluster, GROUP).await;
+        cluster.change(move_to(shard, GROUP)).await;
+        cluster.sleep(1000).await;
+        cluster.network.delay(Duration::from_millis(2)..=Duration::from_millis(10));
+        for id in [4, 5].map(NodeId) {
+            cut_log(&cluster, id, GROUP, last).await;
+        }
+        for id in [4, 5].map(NodeId) {
+            cluster.restart(id).await;
+        }
+        let transfers = async {
+            cluster.sleep(5000).await;
+            for leader in [4, 5, 4] {
+                cluster.elect(3, leader).await;
+            }
+        };
+        let watch = async {
+            loop {
+                assert!(!health(&cluster).await.is_writable());
+                cluster.sleep(1).await;
+            }
+        };
+        future::select(pin!(transfers), pin!(watch)).await;
+    });
+}
+
+#[test]
+fn a_missing_shard_can_be_restored_on_its_way_to_a_lost_group() {
+    simulate(1, async |simulator| {
+        let (cluster, ..) = start(&simulator).await;
+        let (node, next) = (cluster.node(1), GroupId(4));
+        let map = cluster.change(join(4, &[2, 3])).await;
+        let shard = map.placements().find(|(_, it)| it.group == GroupId(1)).unwrap().0.0;
+        cluster.sleep(1000).await;
+        let (file, last) = (save(&node).await, last_entry(&cluster, GROUP).await);
+        cluster.change(move_to(shard, GROUP)).await;
+        recover(&cluster, last).await;
+        node.change(move_to(shard, next)).await.unwrap();
+        cluster.crash(NodeId(2));
+        cluster.sleep(3000).await;
+        node.give_up_group(next).await.unwrap();
+        cluster.sleep(3000).await;
+        assert!(cluster.groups(4).evidence().await.missing_shards.iter().eq([&ShardId(shard)]));
+        send_all(&node, &file).await;
+        cluster.settled().await;
+        assert_eq!(values(&node).await, [1; SHARDS as usize]);
+    });
+}
+
+#[test]
+fn a_shard_is_restored_although_both_the_map_and_its_next_group_have_lost_its_move() {
+    simulate(1, async |simulator| {
+        let (cluster, _, shard) = start(&simulator).await;
+        let file = save(&cluster.node(1)).await;
+        let (last, last_of_map) = (last_entry(&cluster, GROUP).await, last_entry(&cluster, MAP_GROUP).await);
+        cluster.change(move_to(shard, GROUP)).await;
+        increment_all(&cluster.node(1)).await;
+        cluster.sleep(1000).await;
+        force(&cluster, GROUP, last).await;
+        cut_map(&cluster, last_of_map).await;
+        assert_eq!(missing(&cluster).await.0, [shard]);
+        send_all(&cluster.node(1), &file).await;
+        let map = cluster.settled().await;
+        cluster.sleep(2000).await;
+        assert_eq!(missing(&cluster).await, Default::default());
+        let expected = map.shards.iter().map(|it| if it.group == GROUP { 1 } else { 2 });
+        assert_eq!(values(&cluster.node(1)).await, Vec::from_iter(expected));
         cluster.change(move_to(shard, GroupId(2))).await;
-        assert_eq!(node.write(Increment(key_in(shard))).await, Ok(3));
     });
 }
 
@@ -200,7 +300,7 @@ fn health_names_a_group_that_the_map_has_lost() {
         cut_map(&cluster, last).await;
         let (shards, alarm) = missing(&cluster).await;
         assert_eq!(shards, Vec::from_iter(moved));
-        assert!(alarm.contains("lacks group 4, repeat its `raftctl shard join`"), "{alarm}");
+        assert!(alarm.contains("Run `raftctl shard join 4"), "{alarm}");
 
         cluster.change(join(4, &[1, 2])).await;
         cluster.sleep(5000).await;

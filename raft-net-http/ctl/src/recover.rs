@@ -112,14 +112,19 @@ pub(crate) fn restore_missing(
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     let file = flags.get_one::<PathBuf>("file").cloned().unwrap_or_default();
+    let HealthReport { missing_shards: missing, problems, .. } = read_health(operator)?;
+    if missing.is_empty() {
+        let reason = match problems.iter().any(|it| it.name == "shards_missing") {
+            true => {
+                "the node that has responded can't restore missing shards; name an upgraded one in --node"
+            }
+            false => "no group reports a missing shard, so nothing was changed; see `raftctl health`",
+        };
+        return Err(Failure::Refused(reason.to_owned()));
+    }
     let map = operator.shard_map()?;
     let source = Source::open(&file).map_err(|error| unusable(&file, &error))?;
     check_backup(operator, &map, &source, flags.get_flag("other-cluster"))?;
-    let missing = read_health(operator)?.missing_shards;
-    if missing.is_empty() {
-        let reason = "no group reports a missing shard, so nothing was changed; see `raftctl health`";
-        return Err(Failure::Refused(reason.to_owned()));
-    }
     if !flags.get_flag(CONFIRMATION) {
         return Err(Failure::Refused(format!(
             "{} is complete. The shards that would return to its state: {} of {}. Nothing was changed; to \
@@ -146,14 +151,21 @@ pub(crate) fn restore_missing(
 }
 
 fn read_health(operator: &Operator) -> Result<HealthReport, Failure> {
-    Ok(operator.groups_health()?.map(|(_, health)| health).unwrap_or_default())
+    let not_sharded = || Failure::Refused("the application is not sharded".to_owned());
+    Ok(operator.groups_health()?.ok_or_else(not_sharded)?.1)
 }
 
 /// A node ignores a shard whose group does not confirm the loss, so only health shows the result.
 fn await_shards(operator: &Operator, shards: &BTreeSet<ShardId>) -> Result<(), Failure> {
     let began = Instant::now();
     loop {
-        let left = read_health(operator)?.unavailable_shards.intersection(shards).count();
+        let (health, map) = (read_health(operator)?, operator.shard_map()?);
+        // A moving shard also counts as unavailable if only its next group is.
+        let is_left = |(shard, placement): &(ShardId, Placement)| match placement.moving_to {
+            Some(_) => health.missing_shards.contains(shard),
+            None => health.unavailable_shards.contains(shard),
+        };
+        let left = map.placements().filter(|(shard, _)| shards.contains(shard)).filter(is_left).count();
         if left == 0 {
             return Ok(());
         }
@@ -285,7 +297,7 @@ fn restore(operator: &Operator, source: &Source, json: bool) -> Result<usize, Fa
             };
             if changed.1.elapsed() > STALLED_AFTER {
                 let stuck: String = format!("shard {shard} does not leave group {}", placement.group);
-                return Err(Failure::Refused(format!("{stuck}; see `raftctl status`")));
+                return Err(Failure::Refused(format!("{stuck}; see `raftctl health`")));
             }
             thread::sleep(CHECK_EVERY);
             continue;

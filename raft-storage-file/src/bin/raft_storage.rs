@@ -540,8 +540,8 @@ fn recover_cluster(disk: &Arc<dyn Disk>, flags: &ArgMatches, out: &mut dyn Write
             "Nothing was changed. If you can start a majority of the voters with their data, do that\n\
              instead: then nothing is lost. Otherwise, look at the data directory of every remaining node.\n\
              Choose the one whose last entry has the highest term, and among those the highest index.\n\
-             With shards, first read \"Recover group 0\" or \"Continue a data group from a survivor\" in the\n\
-             book.\n\n\
+             With shards, first read \"Recover group 0\" or \"Continue a data group from a survivor\"\n\
+             in the book.\n\n\
              To turn that node into a new cluster, add --{CONSENT}.\n\
              This has consequences:\n\
              - Acknowledged writes that this directory does not contain are lost for good.\n\

@@ -236,7 +236,7 @@ pub const METRICS: &[Metric] = &[
         },
     )
     .combined(Combined::Shared),
-    Metric::gauge("raft_cluster_shards_unavailable", "How many shards need an unavailable group", |node| {
+    Metric::gauge("raft_cluster_shards_unavailable", "How many shards are unavailable", |node| {
         if node.health.lacks_map {
             Vec::new()
         } else {
