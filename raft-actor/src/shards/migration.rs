@@ -101,9 +101,9 @@ impl Migrations {
         if !new.is_empty() {
             self.replica.write_in(self.leading.fence(), GroupCommand::Create(new)).await?;
         }
-        self.resolve_mismatches(map, &mut stages).await?;
+        let resolved = self.resolve_mismatches(map, &mut stages).await;
         let deleted = self.delete_all(map, &stages).await;
-        self.pull_all(map).await.and(deleted)?;
+        self.pull_all(map).await.and(resolved).and(deleted)?;
         Ok(stages.into_keys().collect())
     }
 
@@ -126,7 +126,7 @@ impl Migrations {
             let is_replaced = match timeout(self.router.runtime(), 2 * WAIT_MAX, probe).await {
                 // Release 0.1.1 does not know the request.
                 Some(Ok(Reply::Release(_)) | Err(WriteError::Malformed)) => true,
-                Some(Ok(_)) => self.offer_copy(shard, generation).await?,
+                Some(Ok(_)) => self.offer_copy(map, shard, generation).await?,
                 Some(Err(_)) | None => false,
             };
             match is_replaced {

@@ -15,7 +15,7 @@ use super::{
     migration::{Error, RETRY_MAX, RETRY_MIN},
     replica::Replica,
     requests::{Reply, Request},
-    routing::{Router, Target},
+    routing::{Outcome, Router, Target},
 };
 use crate::{
     node::Consistency,
@@ -75,7 +75,7 @@ impl Absences {
         });
         lost.chain(unknown.into_iter().map(|(group, shards)| {
             let message = format!(
-                "The shard map has lost group {group}, which has {}. Run `raftctl shard join {group} \
+                "The shard map has lost group {group}, and with it {}. Run `raftctl shard join {group} \
                  --no-wait`, with the group's former nodes in `--members`.",
                 names(&shards)
             );
@@ -153,10 +153,9 @@ impl Router {
         placement: Placement,
     ) -> Result<Option<Absence>, Error> {
         let is_unknown = |group| !map.groups.contains_key(&group) && !map.former_groups.contains(&group);
-        let look = Request::Backup(BackupRequest::Take { backup: 0, consistency: Consistency::Linearizable });
         let mut owner = placement.owner();
         while map.groups.contains_key(&owner.group) {
-            owner = match self.send_to_group(Target { shard, owner, waits: false }, look.clone()).await? {
+            owner = match self.look(shard, owner).await? {
                 Reply::Redirect(Some(next)) if next.generation > owner.generation => next,
                 // The group creates the first generation itself.
                 Reply::Redirect(_) if owner.generation == 1 => return Ok(None),
@@ -173,6 +172,12 @@ impl Router {
         let absence =
             if is_unknown(owner.group) { Absence::InUnknownGroup(owner.group) } else { Absence::Lost(owner) };
         Ok(self.is_current(shard, placement).await?.then_some(absence))
+    }
+
+    /// Asks a group for this generation of a shard, or a later one.
+    pub(super) async fn look(&self, shard: ShardId, owner: Owner) -> Outcome {
+        let take = BackupRequest::Take { backup: 0, consistency: Consistency::Linearizable };
+        self.send_to_group(Target { shard, owner, waits: false }, Request::Backup(take)).await
     }
 
     /// The router's copy of the map may be late.

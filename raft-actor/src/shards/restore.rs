@@ -159,7 +159,13 @@ impl Router {
 
     /// Returns where a shard must be restored if it is [missing](super::missing). An unavailable group is no
     /// error, so that a caller can send all shards of a backup.
-    pub(super) async fn lost(&self, shard: ShardId) -> Result<Option<Target>, MapError> {
+    ///
+    /// The target is never `holder`, the group with the only copy, because the first part would replace it.
+    pub(super) async fn lost(
+        &self,
+        shard: ShardId,
+        holder: Option<GroupId>,
+    ) -> Result<Option<Target>, MapError> {
         let placement = self.read_placement(shard).await?;
         let target = Target { shard, owner: placement.owner(), waits: false };
         let is_redirected =
@@ -171,13 +177,13 @@ impl Router {
         let Ok(Some(Absence::Lost(last))) = self.search(&map, shard, placement).await else {
             return Ok(None);
         };
-        if last == target.owner {
+        if last == target.owner && holder != Some(last.group) {
             return Ok(Some(target));
         }
-        // The map has lost moves too. Its group can't open a generation twice, so the shard must move on.
+        // The group can't open this generation, so the shard must move on.
         let no_group = || format!("no group can take shard {shard}; start one with `raftctl shard join`");
         let to = placement.moving_to.or(map.receiver(placement.group, last.group));
-        let to = to.ok_or_else(|| MapError::Refused(no_group()))?;
+        let to = to.filter(|to| holder != Some(*to)).ok_or_else(|| MapError::Refused(no_group()))?;
         let change = MapCommand::Change(MapChange::Move { shard, to });
         self.map_node.write(change).await?.map_err(MapError::Refused)?;
         Ok(Some(Target { owner: Owner { generation: placement.generation + 1, group: to }, ..target }))
@@ -357,7 +363,7 @@ impl Router {
         part: Bytes,
     ) -> BoxFuture<'_, Result<(), MapError>> {
         Box::pin(async move {
-            let target = match self.lost(shard).await? {
+            let target = match self.lost(shard, None).await? {
                 None => self.awaiting(shard).await?,
                 target => target,
             };
@@ -368,7 +374,7 @@ impl Router {
 
     fn open_shard(&self, shard: ShardId, version: u32, checksum: u32) -> BoxFuture<'_, Result<(), MapError>> {
         Box::pin(async move {
-            if let Some(target) = self.lost(shard).await? {
+            if let Some(target) = self.lost(shard, None).await? {
                 return self.open(target, version, checksum).await;
             }
             let Some(target) = self.awaiting(shard).await? else { return Ok(()) };

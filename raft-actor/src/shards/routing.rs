@@ -178,12 +178,10 @@ impl Router {
                 Ok(Reply::Redirect(_)) => {
                     redirect = Some(owner);
                     let group = owner.group;
-                    unreachable(match owner == placement.owner() {
-                        true => {
-                            format!("group {group} lacks shard {shard}; if this lasts, run `raftctl health`")
-                        }
-                        false => format!("shard {shard} is moving to group {group}; try again in a moment"),
-                    })
+                    unreachable(format!(
+                        "shard {shard} has not arrived in group {group}; try again in a moment, and run \
+                         `raftctl health` if this lasts"
+                    ))
                 }
                 Err(error @ WriteError::Unreachable { .. }) => error,
                 Err(error @ WriteError::NotYet { version, .. }) if self.expects_version(version) => error,

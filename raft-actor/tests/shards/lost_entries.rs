@@ -121,7 +121,7 @@ fn a_shard_whose_arrival_is_lost_fails_health_until_it_is_restored() {
             assert_eq!(shards, [shard]);
             assert!(alarm.contains(&format!("lost shard {shard}. Run `raftctl shard restore`")), "{alarm}");
             let error = node.write(Increment(key_in(shard))).await.unwrap_err().to_string();
-            assert!(error.contains("group 3 lacks shard"), "{error}");
+            assert!(error.contains("run `raftctl health`"), "{error}");
             for other in (0..SHARDS).filter(|it| *it != shard) {
                 assert_eq!(node.write(Increment(key_in(other))).await, Ok(2));
             }
@@ -155,6 +155,52 @@ fn a_shard_that_has_left_and_returned_in_the_lost_entries_continues() {
             assert_eq!(node.write(Increment(key_in(shard))).await, Ok(2));
             try_save(&node, Consistency::Linearizable).await.unwrap();
             cluster.change(move_to(shard, GroupId(2))).await;
+            assert_eq!(node.write(Increment(key_in(shard))).await, Ok(3));
+        });
+    }
+}
+
+#[test]
+fn a_crash_does_not_destroy_the_only_copy_of_a_shard() {
+    simulate(1, async |simulator| {
+        let (cluster, shard, _) = start(&simulator).await;
+        let mut frozen = last_entry(&cluster, GROUP).await;
+        frozen.index.0 += 1;
+        for group in [GroupId(1), GROUP] {
+            cluster.change(move_to(shard, group)).await;
+        }
+        cluster.sleep(1000).await;
+        force(&cluster, GROUP, frozen).await;
+        cluster.network.delay(Duration::from_millis(2)..=Duration::from_millis(10));
+        cluster.machines[&NodeId(4)].tasks.set_work_time(Duration::from_millis(3)..=Duration::from_millis(3));
+        for uptime in (0..1500).step_by(5) {
+            cluster.restart(NodeId(4)).await;
+            cluster.sleep(uptime).await;
+        }
+        cluster.sleep(5000).await;
+        assert_eq!(values(&cluster.node(1)).await, [1; SHARDS as usize]);
+    });
+}
+
+#[test]
+fn the_latest_copy_of_a_shard_wins() {
+    for seed in 0..8 {
+        simulate(seed, async |simulator| {
+            let (cluster, ..) = start(&simulator).await;
+            let (node, second, third) = (cluster.node(1), GroupId(4), GroupId(5));
+            cluster.change(join(4, &[4, 5])).await;
+            let map = cluster.change(join(5, &[4, 5])).await;
+            let shard = map.placements().find(|(_, it)| it.group == GROUP).unwrap().0.0;
+            cluster.sleep(1000).await;
+            let last = last_entry(&cluster, GROUP).await;
+            cluster.change(move_to(shard, second)).await;
+            assert_eq!(node.write(Increment(key_in(shard))).await, Ok(2));
+            cluster.sleep(1000).await;
+            let ends = [last_entry(&cluster, second).await, last_entry(&cluster, third).await];
+            cluster.change(move_to(shard, third)).await;
+            force(&cluster, second, ends[0]).await;
+            force(&cluster, third, ends[1]).await;
+            recover(&cluster, last).await;
             assert_eq!(node.write(Increment(key_in(shard))).await, Ok(3));
         });
     }

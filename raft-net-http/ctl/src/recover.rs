@@ -118,7 +118,7 @@ pub(crate) fn restore_missing(
             true => {
                 "the node that has responded can't restore missing shards; name an upgraded one in --node"
             }
-            false => "no group reports a missing shard, so nothing was changed; see `raftctl health`",
+            false => "no group reports a missing shard so far; nothing was changed; see `raftctl health`",
         };
         return Err(Failure::Refused(reason.to_owned()));
     }
@@ -127,7 +127,7 @@ pub(crate) fn restore_missing(
     check_backup(operator, &map, &source, flags.get_flag("other-cluster"))?;
     if !flags.get_flag(CONFIRMATION) {
         return Err(Failure::Refused(format!(
-            "{} is complete. The shards that would return to its state: {} of {}. Nothing was changed; to \
+            "{} is complete, and {} of {} shards would be restored from it. Nothing was changed; to \
              restore them, add --{CONFIRMATION}",
             file.display(),
             missing.len(),
@@ -170,7 +170,7 @@ fn await_shards(operator: &Operator, shards: &BTreeSet<ShardId>) -> Result<(), F
             return Ok(());
         }
         if began.elapsed() > ALARM_TIMEOUT {
-            let reason = format!("shards that are still unavailable: {left}; see `raftctl health`");
+            let reason = format!("{left} of the shards did not become available; see `raftctl health`");
             return Err(Failure::Refused(reason));
         }
         thread::sleep(CHECK_EVERY);
@@ -297,7 +297,9 @@ fn restore(operator: &Operator, source: &Source, json: bool) -> Result<usize, Fa
             };
             if changed.1.elapsed() > STALLED_AFTER {
                 let stuck: String = format!("shard {shard} does not leave group {}", placement.group);
-                return Err(Failure::Refused(format!("{stuck}; see `raftctl health`")));
+                return Err(Failure::Refused(format!(
+                    "{stuck}; if `raftctl health` reports missing shards, run `raftctl shard restore` first"
+                )));
             }
             thread::sleep(CHECK_EVERY);
             continue;
