@@ -126,7 +126,7 @@ impl Migrations {
             let is_replaced = match timeout(self.router.runtime(), 2 * WAIT_MAX, probe).await {
                 // Release 0.1.1 does not know the request.
                 Some(Ok(Reply::Release(_)) | Err(WriteError::Malformed)) => true,
-                Some(Ok(_)) => self.offer_copy(map, shard, generation).await?,
+                Some(Ok(_)) => self.offer_copy(shard, generation).await?,
                 Some(Err(_)) | None => false,
             };
             match is_replaced {
@@ -135,7 +135,10 @@ impl Migrations {
             }
         }
         silent.first().map_or(Ok(()), |group| {
-            Err(format!("cannot delete a shard's old copy until group {group} confirms its own").into())
+            Err(format!(
+                "keeping the old copy of a shard that group {group} has not confirmed; see `raftctl health`"
+            )
+            .into())
         })
     }
 

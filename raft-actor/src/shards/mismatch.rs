@@ -11,7 +11,6 @@ use super::{
     data_group::{Owner, Stage, Step},
     map::{MapChange, MapCommand, Placement, ShardMap},
     migration::{Error, Migrations},
-    requests::Reply,
     routing::Target,
     transfer::{ShardCopy, export},
 };
@@ -78,22 +77,8 @@ impl Migrations {
 
     /// Restores a missing shard from this group's frozen copy, if no group has a later one. Returns whether
     /// it has done so.
-    pub(super) async fn offer_copy(
-        &self,
-        map: &ShardMap,
-        shard: ShardId,
-        generation: u64,
-    ) -> Result<bool, Error> {
+    pub(super) async fn offer_copy(&self, shard: ShardId, generation: u64) -> Result<bool, Error> {
         let holder = self.replica.group();
-        if self.router.search(map, shard, map.placement(shard)?).await?.is_none() {
-            return Ok(false);
-        }
-        for &group in map.groups.keys() {
-            let later = Owner { generation: generation + 1, group };
-            if let Reply::Copy(_) = self.router.look(shard, later).await? {
-                return Ok(false);
-            }
-        }
         let Some(target) = self.router.lost(shard, Some(holder)).await? else { return Ok(false) };
         let to = target.owner.group;
         tracing::warn!(%shard, group = %to, "a group has lost this shard; continuing with an earlier copy");

@@ -11,7 +11,7 @@ use std::{
 use super::{
     copies::{BackupRequest, CopyInfo},
     data_group::{Owner, Stage},
-    map::{Placement, ShardMap},
+    map::{GroupState, Placement, ShardMap},
     migration::{Error, RETRY_MAX, RETRY_MIN},
     replica::Replica,
     requests::{Reply, Request},
@@ -174,8 +174,28 @@ impl Router {
         Ok(self.is_current(shard, placement).await?.then_some(absence))
     }
 
+    /// Returns the latest copy of a shard that any group has.
+    pub(super) async fn latest_copy(&self, map: &ShardMap, shard: ShardId) -> Result<Option<Owner>, String> {
+        let mut latest = None;
+        for (&group, _) in map.groups.iter().filter(|(_, it)| it.state != GroupState::Starting) {
+            match self.look(shard, Owner { generation: 1, group }).await {
+                Ok(Reply::Copy(CopyInfo { generation, .. })) => {
+                    latest = latest.max(Some(Owner { generation, group }));
+                }
+                Ok(_) => {}
+                Err(error) => {
+                    return Err(format!(
+                        "group {group} may have a copy of shard {shard}, but is unavailable ({error}); first \
+                         start or recover that group"
+                    ));
+                }
+            }
+        }
+        Ok(latest)
+    }
+
     /// Asks a group for this generation of a shard, or a later one.
-    pub(super) async fn look(&self, shard: ShardId, owner: Owner) -> Outcome {
+    async fn look(&self, shard: ShardId, owner: Owner) -> Outcome {
         let take = BackupRequest::Take { backup: 0, consistency: Consistency::Linearizable };
         self.send_to_group(Target { shard, owner, waits: false }, Request::Backup(take)).await
     }

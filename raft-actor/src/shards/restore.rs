@@ -160,7 +160,8 @@ impl Router {
     /// Returns where a shard must be restored if it is [missing](super::missing). An unavailable group is no
     /// error, so that a caller can send all shards of a backup.
     ///
-    /// The target is never `holder`, the group with the only copy, because the first part would replace it.
+    /// The data comes from the group `holder`, or else from a backup. Only one source gets a target, so that
+    /// two can't open different generations: the latest copy, or a backup if no copy is left.
     pub(super) async fn lost(
         &self,
         shard: ShardId,
@@ -177,6 +178,20 @@ impl Router {
         let Ok(Some(Absence::Lost(last))) = self.search(&map, shard, placement).await else {
             return Ok(None);
         };
+        let latest = self.latest_copy(&map, shard).await.map_err(MapError::Refused)?;
+        let is_usable =
+            |it: &Owner| it.generation < placement.generation || placement.moving_to == Some(it.group);
+        match latest.filter(is_usable).map(|it| it.group) {
+            source if source == holder => {}
+            Some(group) if holder.is_none() => {
+                return Err(MapError::Refused(format!(
+                    "shard {shard} needs no backup, because it continues from a copy in group {group}; wait \
+                     for that, and if no other data group exists, start one with `raftctl shard join`"
+                )));
+            }
+            _ => return Ok(None),
+        }
+        // The first part would replace the holder's copy.
         if last == target.owner && holder != Some(last.group) {
             return Ok(Some(target));
         }

@@ -10,7 +10,7 @@ use raft_actor::{
     shards::{MAP_GROUP, MapChange},
     status::Health,
     storage::{GroupStorage, Storages},
-    types::LogId,
+    types::{LogId, LogIndex},
 };
 use raft_actor_testkit::SimRuntime;
 
@@ -173,12 +173,60 @@ fn a_crash_does_not_destroy_the_only_copy_of_a_shard() {
         force(&cluster, GROUP, frozen).await;
         cluster.network.delay(Duration::from_millis(2)..=Duration::from_millis(10));
         cluster.machines[&NodeId(4)].tasks.set_work_time(Duration::from_millis(3)..=Duration::from_millis(3));
-        for uptime in (0..1500).step_by(5) {
+        let mut start_index = frozen.index;
+        cluster.restart(NodeId(4)).await;
+        let applied = async || match cluster.groups(4).nodes().get(&GROUP) {
+            Some(replica) => replica.status().await.applied_index,
+            None => LogIndex(0),
+        };
+        // The node crashes after each entry that follows its election.
+        for _ in 0..10 {
+            let mut seen = Vec::new();
+            for _ in 0..3000 {
+                seen.push(applied().await);
+                seen.dedup();
+                if seen.iter().filter(|it| **it > start_index).count() > 1 {
+                    break;
+                }
+                cluster.sleep(1).await;
+            }
+            start_index = *seen.last().unwrap();
             cluster.restart(NodeId(4)).await;
-            cluster.sleep(uptime).await;
         }
         cluster.sleep(5000).await;
         assert_eq!(values(&cluster.node(1)).await, [1; SHARDS as usize]);
+    });
+}
+
+#[test]
+fn a_backup_does_not_replace_a_copy_that_is_left() {
+    simulate(1, async |simulator| {
+        let (cluster, ..) = start(&simulator).await;
+        let map = cluster.change(join(4, &[2])).await;
+        let shard = map.placements().find(|(_, it)| it.group == GROUP).unwrap().0.0;
+        for change in [leave(1), leave(2)] {
+            cluster.change(change).await;
+        }
+        cluster.sleep(1000).await;
+        let (node, mut frozen) = (cluster.node(1), last_entry(&cluster, GROUP).await);
+        frozen.index.0 += 1;
+        for group in [GroupId(4), GROUP] {
+            cluster.change(move_to(shard, group)).await;
+        }
+        cluster.crash(NodeId(2));
+        recover(&cluster, frozen).await;
+        let install = async || node.install_shard(ShardId(shard), true, "backup".into()).await;
+        let refusal = install().await.unwrap_err().to_string();
+        assert!(refusal.contains("group 4 may have a copy"), "{refusal}");
+
+        node.give_up_group(GroupId(4)).await.unwrap();
+        cluster.sleep(3000).await;
+        let refusal = install().await.unwrap_err().to_string();
+        assert!(refusal.contains("continues from a copy in group 3"), "{refusal}");
+
+        node.change(join(5, &[1])).await.unwrap();
+        cluster.sleep(10_000).await;
+        assert_eq!(node.write(Increment(key_in(shard))).await, Ok(2));
     });
 }
 

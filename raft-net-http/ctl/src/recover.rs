@@ -16,7 +16,7 @@ use raft_actor::{
     backup::{BackupReader, Header},
     shards::{GroupState, Placement, ShardMap},
 };
-use raft_actor_client::{HealthReport, Operator};
+use raft_actor_client::{ClientError, HealthReport, Operator};
 use serde_json::json;
 
 use crate::{
@@ -127,21 +127,23 @@ pub(crate) fn restore_missing(
     check_backup(operator, &map, &source, flags.get_flag("other-cluster"))?;
     if !flags.get_flag(CONFIRMATION) {
         return Err(Failure::Refused(format!(
-            "{} is complete, and {} of {} shards would be restored from it. Nothing was changed; to \
-             restore them, add --{CONFIRMATION}",
+            "{} is complete, and {} of {} shards are missing. Nothing was changed; to restore them from \
+             this file, add --{CONFIRMATION}",
             file.display(),
             missing.len(),
             map.shard_count()
         )));
     }
     let restore = || {
-        let mut backup = source.read()?;
+        let (mut backup, mut refusal) = (source.read()?, None);
         while let Some(saved) = backup.next_shard().map_err(|error| unusable(&file, &error))? {
-            if missing.contains(&saved.shard) {
-                operator.restore_shard(&saved)?;
+            match missing.contains(&saved.shard).then(|| operator.restore_shard(&saved)) {
+                // A shard that needs no backup must not keep the others waiting.
+                Some(Err(error @ ClientError::Refused { .. })) => refusal = refusal.or(Some(error)),
+                result => result.unwrap_or(Ok(()))?,
             }
         }
-        await_shards(operator, &missing)
+        refusal.map_or_else(|| await_shards(operator, &missing), |error| Err(error.into()))
     };
     restore().map_err(|failure| failure.after("some shards may have been restored"))?;
     if json {
