@@ -18,7 +18,7 @@
 //! | 3 | B | `Install` | B stores a part of the shard. This step is repeated for each part |
 //! | 4 | B | `Open` | B starts serving the shard |
 //! | 5 | Shard map | `Moved` | Nodes send requests directly to B |
-//! | 6 | A | `Delete` | A frees the memory |
+//! | 6 | A | `Delete` | Once B confirms that it serves the shard, A frees the memory |
 //!
 //! `Open` always follows `Freeze`, so at most one group serves the shard at any time. Repeating a step does
 //! no harm, so a new leader can finish the work of the previous one. Each move increases the *generation* of

@@ -240,13 +240,6 @@ impl ShardMap {
         self.groups.iter().filter(|(_, group)| group.state == GroupState::Active).map(|(id, _)| *id)
     }
 
-    /// Returns the group for a lost move from `from` to `to`. Another one replaces `to` only if it is gone,
-    /// because it may have the shard.
-    pub(super) fn receiver(&self, from: GroupId, to: GroupId) -> Option<GroupId> {
-        let is_gone = to == from || self.former_groups.contains(&to);
-        self.active_groups().find(|group| *group != from && (is_gone || *group == to))
-    }
-
     pub(super) fn placement(&self, shard: ShardId) -> Result<Placement, String> {
         self.shards
             .get(shard.0 as usize)

@@ -16,7 +16,6 @@ use super::{
     transfer::{ShardCopy, Transfer},
 };
 use crate::{
-    error::WriteError,
     node::{Leading, Untyped},
     runtime::{Backoff, timeout},
     types::{GroupId, LogIndex, ShardId},
@@ -114,31 +113,26 @@ impl Migrations {
         map: &ShardMap,
         stages: &BTreeMap<ShardId, (u64, Stage)>,
     ) -> Result<(), Error> {
-        let mut silent = BTreeSet::new();
+        let mut silent = BTreeMap::new();
         for (shard, placement) in map.placements().filter(|(_, it)| it.has_data()) {
             let Some(&(generation, Stage::Frozen { .. })) = stages.get(&shard) else { continue };
-            if generation >= placement.generation || silent.contains(&placement.group) {
+            if generation >= placement.generation || silent.contains_key(&placement.group) {
                 continue;
             }
-            // A member runs this request only after it has opened the generation.
             let owner = Target { shard, owner: placement.owner(), waits: true };
-            let probe = self.router.send_to_group(owner, Request::Release);
+            let probe = self.router.send_to_group(owner, Request::Index(None));
             let is_replaced = match timeout(self.router.runtime(), 2 * WAIT_MAX, probe).await {
-                // Release 0.1.1 does not know the request.
-                Some(Ok(Reply::Release(_)) | Err(WriteError::Malformed)) => true,
+                Some(Ok(Reply::Index(_))) => true,
                 Some(Ok(_)) => self.offer_copy(shard, generation).await?,
                 Some(Err(_)) | None => false,
             };
             match is_replaced {
                 true => self.step(shard, generation, Step::Delete).await?,
-                false => _ = silent.insert(placement.group),
+                false => _ = silent.insert(placement.group, shard),
             }
         }
-        silent.first().map_or(Ok(()), |group| {
-            Err(format!(
-                "keeping the old copy of a shard that group {group} has not confirmed; see `raftctl health`"
-            )
-            .into())
+        silent.first_key_value().map_or(Ok(()), |(group, shard)| {
+            Err(format!("keeping the old copy of shard {shard} until group {group} serves that shard").into())
         })
     }
 
@@ -172,7 +166,10 @@ impl Migrations {
             let mut moved: MapCommand = MapCommand::Moved { shard, generation };
             if placement.awaits_backup {
                 match self.router.frozen_for(source).await {
-                    Ok(frozen_for) => moved = MapCommand::Diverted { shard, generation, group, frozen_for },
+                    Ok(frozen_for) => {
+                        let frozen_for = frozen_for.unwrap_or(group);
+                        moved = MapCommand::Diverted { shard, generation, group, frozen_for };
+                    }
                     Err(error) => {
                         result = Err(failed(error.into()));
                         continue;

@@ -46,7 +46,9 @@ impl Migrations {
                 }
                 // The next group may not have opened the shard, so only this one knows of the move.
                 Stage::Frozen { to } if lacks_move && is_owner => {
-                    if let Some(to) = map.receiver(group, to) {
+                    // Another group replaces `to` only if that is gone, because it may have the shard.
+                    let is_gone = map.former_groups.contains(&to);
+                    if let Some(to) = map.active_groups().find(|it| *it != group && (is_gone || *it == to)) {
                         self.repeat_move(shard, placement, to).await?;
                     }
                 }

@@ -185,8 +185,8 @@ impl Router {
                 Ok(_) => {}
                 Err(error) => {
                     return Err(format!(
-                        "group {group} may have a copy of shard {shard}, but is unavailable ({error}); first \
-                         start or recover that group"
+                        "group {group} may have a copy of shard {shard}, but is unavailable: {error}; if its \
+                         majority is gone, first run `raftctl shard recover {group}`"
                     ));
                 }
             }
@@ -195,7 +195,7 @@ impl Router {
     }
 
     /// Asks a group for this generation of a shard, or a later one.
-    async fn look(&self, shard: ShardId, owner: Owner) -> Outcome {
+    pub(super) async fn look(&self, shard: ShardId, owner: Owner) -> Outcome {
         let take = BackupRequest::Take { backup: 0, consistency: Consistency::Linearizable };
         self.send_to_group(Target { shard, owner, waits: false }, Request::Backup(take)).await
     }

@@ -157,8 +157,8 @@ impl Router {
         Ok(awaits_backup.then_some(Target { shard, owner: Owner { generation, group }, waits: false }))
     }
 
-    /// Returns where a shard must be restored if it is [missing](super::missing). An unavailable group is no
-    /// error, so that a caller can send all shards of a backup.
+    /// Returns where a shard must be restored if it is [missing](super::missing). If its own group is
+    /// unavailable, it does not count as missing, so that a caller can send all shards of a backup.
     ///
     /// The data comes from the group `holder`, or else from a backup. Only one source gets a target, so that
     /// two can't open different generations: the latest copy, or a backup if no copy is left.
@@ -186,7 +186,7 @@ impl Router {
             Some(group) if holder.is_none() => {
                 return Err(MapError::Refused(format!(
                     "shard {shard} needs no backup, because it continues from a copy in group {group}; wait \
-                     for that, and if no other data group exists, start one with `raftctl shard join`"
+                     for that, and if nothing changes, give it a further group with `raftctl shard join`"
                 )));
             }
             _ => return Ok(None),
@@ -197,8 +197,9 @@ impl Router {
         }
         // The group can't open this generation, so the shard must move on.
         let no_group = || format!("no group can take shard {shard}; start one with `raftctl shard join`");
-        let to = placement.moving_to.or(map.receiver(placement.group, last.group));
-        let to = to.filter(|to| holder != Some(*to)).ok_or_else(|| MapError::Refused(no_group()))?;
+        let others = map.active_groups().filter(|it| *it != placement.group && holder != Some(*it));
+        let to = placement.moving_to.or(others.min_by_key(|it| *it != last.group));
+        let to = to.ok_or_else(|| MapError::Refused(no_group()))?;
         let change = MapCommand::Change(MapChange::Move { shard, to });
         self.map_node.write(change).await?.map_err(MapError::Refused)?;
         Ok(Some(Target { owner: Owner { generation: placement.generation + 1, group: to }, ..target }))
@@ -280,22 +281,23 @@ impl Router {
         }
     }
 
-    /// Returns the group for which a shard was frozen.
-    pub(super) async fn frozen_for(&self, source: Target) -> Result<GroupId, String> {
+    /// Returns the group for which a shard was frozen, or `None` if the source has lost this generation.
+    pub(super) async fn frozen_for(&self, source: Target) -> Result<Option<GroupId>, String> {
         let look: BackupRequest = BackupRequest::Take { backup: 0, consistency: Consistency::Local };
         for node in self.members(source.owner.group) {
             match self.send_to_node(node, source, Request::Backup(look.clone())).await {
                 Ok(Reply::Copy(CopyInfo { generation, frozen_for: Some(group), .. }))
                     if generation == source.owner.generation =>
                 {
-                    return Ok(group);
+                    return Ok(Some(group));
                 }
-                // The group has deleted the shard in a move that the map has lost.
-                Ok(Reply::Redirect(Some(next))) => return Ok(next.group),
                 _ => {}
             }
         }
-        Err("no member of that group reports the frozen shard".to_owned())
+        match self.look(source.shard, source.owner).await {
+            Ok(Reply::Redirect(_)) => Ok(None),
+            _ => Err("no member of that group reports the frozen shard".to_owned()),
+        }
     }
 }
 

@@ -231,6 +231,45 @@ fn a_backup_does_not_replace_a_copy_that_is_left() {
 }
 
 #[test]
+fn a_group_keeps_its_copy_if_the_owner_has_deleted_a_later_one() {
+    simulate(1, async |simulator| {
+        let (cluster, shard, _) = start(&simulator).await;
+        let last = last_entry(&cluster, GROUP).await;
+        cluster.change(move_to(shard, GroupId(1))).await;
+        let last_of_map = last_entry(&cluster, MAP_GROUP).await;
+        cluster.change(move_to(shard, GROUP)).await;
+        cluster.sleep(1000).await;
+        force(&cluster, GROUP, last).await;
+        cut_map(&cluster, last_of_map).await;
+        cluster.sleep(5000).await;
+        assert_eq!(missing(&cluster).await, Default::default());
+        assert_eq!(values(&cluster.node(1)).await, [1; SHARDS as usize]);
+    });
+}
+
+#[test]
+fn the_last_copy_of_a_shard_continues_although_its_next_group_is_lost() {
+    simulate(1, async |simulator| {
+        let (cluster, ..) = start(&simulator).await;
+        let (node, next) = (cluster.node(1), GroupId(4));
+        let map = cluster.change(join(4, &[2])).await;
+        let shard = map.placements().find(|(_, it)| it.group == GROUP).unwrap().0.0;
+        cluster.sleep(1000).await;
+        let mut frozen = last_entry(&cluster, GROUP).await;
+        frozen.index.0 += 1;
+        for group in [GroupId(1), GROUP] {
+            cluster.change(move_to(shard, group)).await;
+        }
+        cluster.crash(NodeId(2));
+        recover(&cluster, frozen).await;
+        node.change(move_to(shard, next)).await.unwrap();
+        node.give_up_group(next).await.unwrap();
+        cluster.sleep(10_000).await;
+        assert_eq!(node.write(Increment(key_in(shard))).await, Ok(2));
+    });
+}
+
+#[test]
 fn the_latest_copy_of_a_shard_wins() {
     for seed in 0..8 {
         simulate(seed, async |simulator| {

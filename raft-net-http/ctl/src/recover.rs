@@ -127,8 +127,8 @@ pub(crate) fn restore_missing(
     check_backup(operator, &map, &source, flags.get_flag("other-cluster"))?;
     if !flags.get_flag(CONFIRMATION) {
         return Err(Failure::Refused(format!(
-            "{} is complete, and {} of {} shards are missing. Nothing was changed; to restore them from \
-             this file, add --{CONFIRMATION}",
+            "{} is complete. The number of missing shards is {} of {}. Nothing was changed; to restore \
+             those that have no copy left, add --{CONFIRMATION}",
             file.display(),
             missing.len(),
             map.shard_count()
