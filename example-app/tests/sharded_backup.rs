@@ -241,7 +241,7 @@ fn one_command_restores_a_shard_that_a_recovered_group_lacks() {
     assert!(raftctl(&cluster, "health --ignore-warnings").is_err());
     assert!(raftctl(&cluster, &format!("shard restore {file}")).unwrap_err().contains("1 of 32"));
 
-    assert_eq!(raftctl(&cluster, &restore).unwrap(), "shards restored: 1\n");
+    assert_eq!(raftctl(&cluster, &restore).unwrap(), "missing shards that are available again: 1\n");
     (0..KEYS).for_each(|key| assert_eq!(get(&cluster, key), key));
     repeat(&cluster, "shard spread");
     raftctl(&cluster, "health --wait 60s").unwrap();

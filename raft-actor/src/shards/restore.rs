@@ -195,6 +195,12 @@ impl Router {
         if last == target.owner && holder != Some(last.group) {
             return Ok(Some(target));
         }
+        // A move can't be cancelled. This one ends without data, and the next attempt finds another group.
+        if let Some(group) = holder.filter(|it| placement.moving_to == Some(*it)) {
+            let generation = placement.generation + 1;
+            let arrived = MapCommand::Diverted { shard, generation, group, frozen_for: group };
+            return self.map_node.write(arrived).await?.map(|()| None).map_err(MapError::Refused);
+        }
         // The group can't open this generation, so the shard must move on.
         let no_group = || format!("no group can take shard {shard}; start one with `raftctl shard join`");
         let others = map.active_groups().filter(|it| *it != placement.group && holder != Some(*it));

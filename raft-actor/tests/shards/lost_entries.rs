@@ -160,6 +160,31 @@ fn a_shard_that_has_left_and_returned_in_the_lost_entries_continues() {
     }
 }
 
+/// Starts node 4, and crashes it after each entry of group 3 that follows its election.
+async fn crash_after_each_entry(cluster: &Cluster, mut start_index: LogIndex) {
+    cluster.network.delay(Duration::from_millis(2)..=Duration::from_millis(10));
+    cluster.machines[&NodeId(4)].tasks.set_work_time(Duration::from_millis(3)..=Duration::from_millis(3));
+    cluster.restart(NodeId(4)).await;
+    let applied = async || match cluster.groups(4).nodes().get(&GROUP) {
+        Some(replica) => replica.status().await.applied_index,
+        None => LogIndex(0),
+    };
+    for _ in 0..10 {
+        let mut seen = Vec::new();
+        for _ in 0..3000 {
+            seen.push(applied().await);
+            seen.dedup();
+            if seen.iter().filter(|it| **it > start_index).count() > 1 {
+                break;
+            }
+            cluster.sleep(1).await;
+        }
+        start_index = *seen.last().unwrap();
+        cluster.restart(NodeId(4)).await;
+    }
+    cluster.sleep(5000).await;
+}
+
 #[test]
 fn a_crash_does_not_destroy_the_only_copy_of_a_shard() {
     simulate(1, async |simulator| {
@@ -171,29 +196,7 @@ fn a_crash_does_not_destroy_the_only_copy_of_a_shard() {
         }
         cluster.sleep(1000).await;
         force(&cluster, GROUP, frozen).await;
-        cluster.network.delay(Duration::from_millis(2)..=Duration::from_millis(10));
-        cluster.machines[&NodeId(4)].tasks.set_work_time(Duration::from_millis(3)..=Duration::from_millis(3));
-        let mut start_index = frozen.index;
-        cluster.restart(NodeId(4)).await;
-        let applied = async || match cluster.groups(4).nodes().get(&GROUP) {
-            Some(replica) => replica.status().await.applied_index,
-            None => LogIndex(0),
-        };
-        // The node crashes after each entry that follows its election.
-        for _ in 0..10 {
-            let mut seen = Vec::new();
-            for _ in 0..3000 {
-                seen.push(applied().await);
-                seen.dedup();
-                if seen.iter().filter(|it| **it > start_index).count() > 1 {
-                    break;
-                }
-                cluster.sleep(1).await;
-            }
-            start_index = *seen.last().unwrap();
-            cluster.restart(NodeId(4)).await;
-        }
-        cluster.sleep(5000).await;
+        crash_after_each_entry(&cluster, frozen.index).await;
         assert_eq!(values(&cluster.node(1)).await, [1; SHARDS as usize]);
     });
 }
@@ -232,19 +235,28 @@ fn a_backup_does_not_replace_a_copy_that_is_left() {
 
 #[test]
 fn a_group_keeps_its_copy_if_the_owner_has_deleted_a_later_one() {
-    simulate(1, async |simulator| {
-        let (cluster, shard, _) = start(&simulator).await;
-        let last = last_entry(&cluster, GROUP).await;
-        cluster.change(move_to(shard, GroupId(1))).await;
-        let last_of_map = last_entry(&cluster, MAP_GROUP).await;
-        cluster.change(move_to(shard, GROUP)).await;
-        cluster.sleep(1000).await;
-        force(&cluster, GROUP, last).await;
-        cut_map(&cluster, last_of_map).await;
-        cluster.sleep(5000).await;
-        assert_eq!(missing(&cluster).await, Default::default());
-        assert_eq!(values(&cluster.node(1)).await, [1; SHARDS as usize]);
-    });
+    // The map has lost the whole move back to that group, or only its end.
+    for kept_entries in [0, 1] {
+        simulate(1, async |simulator| {
+            let (cluster, shard, _) = start(&simulator).await;
+            let last = last_entry(&cluster, GROUP).await;
+            cluster.change(move_to(shard, GroupId(1))).await;
+            let mut last_of_map = last_entry(&cluster, MAP_GROUP).await;
+            last_of_map.index.0 += kept_entries;
+            cluster.change(move_to(shard, GROUP)).await;
+            cluster.sleep(1000).await;
+            force(&cluster, GROUP, last).await;
+            for id in NODES {
+                cut_log(&cluster, id, MAP_GROUP, last_of_map).await;
+            }
+            for id in [1, 2, 3, 5].map(NodeId) {
+                cluster.restart(id).await;
+            }
+            crash_after_each_entry(&cluster, last.index).await;
+            assert_eq!(missing(&cluster).await, Default::default());
+            assert_eq!(values(&cluster.node(1)).await, [1; SHARDS as usize]);
+        });
+    }
 }
 
 #[test]

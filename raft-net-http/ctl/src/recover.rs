@@ -146,10 +146,11 @@ pub(crate) fn restore_missing(
         refusal.map_or_else(|| await_shards(operator, &missing), |error| Err(error.into()))
     };
     restore().map_err(|failure| failure.after("some shards may have been restored"))?;
+    // A shard may have continued from an earlier copy in the meantime.
     if json {
-        return print_json(&json!({ "restored_shards": missing.len() }), out);
+        return print_json(&json!({ "available_shards": missing.len() }), out);
     }
-    Ok(writeln!(out, "shards restored: {}", missing.len())?)
+    Ok(writeln!(out, "missing shards that are available again: {}", missing.len())?)
 }
 
 fn read_health(operator: &Operator) -> Result<HealthReport, Failure> {
