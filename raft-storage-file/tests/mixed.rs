@@ -1,6 +1,6 @@
 //! A few seeds of the mixed simulation. The example `mixed` runs thousands.
 
-use std::sync::Arc;
+use std::{cell::Cell, sync::Arc};
 
 use raft_actor_testkit::simulation::{
     Coverage, Report,
@@ -43,8 +43,17 @@ fn automation_does_no_harm_while_machines_come_and_go() {
 
 #[test]
 fn a_group_regains_its_size_after_a_removed_node_has_become_a_successor() {
-    let (report, _) = run(mixed::FIRST_SEED_WITH_PANICS + 1380);
-    assert!(report.coverage.to_string().contains("replicas restored after a succession"));
+    thread_local!(static TIMING: Cell<u64> = const { Cell::new(0) });
+    // The faults of this seed lead there with about half of all disk speeds.
+    let is_reached = |timing| {
+        TIMING.set(timing);
+        let outcome = mixed::run(mixed::FIRST_SEED_WITH_PANICS + 1380, |seed| {
+            Arc::new(SimulatedStorage::new(fastrand::Rng::with_seed(seed ^ TIMING.get()).u64(..)))
+        });
+        let (report, _) = outcome.unwrap_or_else(|it| panic!("{it}"));
+        report.coverage.to_string().contains("replicas restored after a succession")
+    };
+    assert!((1..=12).any(is_reached));
 }
 
 #[test]
