@@ -45,6 +45,7 @@ mod mismatch;
 mod missing;
 mod node;
 mod peers;
+mod removal;
 mod repair;
 mod replica;
 mod replicas;

@@ -9,7 +9,7 @@ use std::{
 
 use super::{
     data_group::{GroupCommand, Stage, Step},
-    map::{GroupState, MapCommand, MapMachine, Placement, ShardMap},
+    map::{GroupState, MapCommand, MapError, MapMachine, Placement, ShardMap},
     replica::Replica,
     requests::{Reply, Request},
     routing::{Router, Target, WAIT_MAX},
@@ -113,10 +113,10 @@ impl Migrations {
         map: &ShardMap,
         stages: &BTreeMap<ShardId, (u64, Stage)>,
     ) -> Result<(), Error> {
-        let mut silent = BTreeMap::new();
+        let mut unconfirmed = BTreeMap::new();
         for (shard, placement) in map.placements().filter(|(_, it)| it.has_data()) {
             let Some(&(generation, Stage::Frozen { .. })) = stages.get(&shard) else { continue };
-            if generation >= placement.generation || silent.contains_key(&placement.group) {
+            if generation >= placement.generation || unconfirmed.contains_key(&placement.group) {
                 continue;
             }
             let owner = Target { shard, owner: placement.owner(), waits: true };
@@ -128,10 +128,10 @@ impl Migrations {
             };
             match is_replaced {
                 true => self.step(shard, generation, Step::Delete).await?,
-                false => _ = silent.insert(placement.group, shard),
+                false => _ = unconfirmed.insert(placement.group, shard),
             }
         }
-        silent.first_key_value().map_or(Ok(()), |(group, shard)| {
+        unconfirmed.first_key_value().map_or(Ok(()), |(group, shard)| {
             Err(format!("keeping the old copy of shard {shard} until group {group} serves that shard").into())
         })
     }
@@ -163,6 +163,10 @@ impl Migrations {
                 result = Err(failed("the shard map has lost moves of this shard; restore a backup".into()));
                 continue;
             }
+            if let Err(error) = self.check_last_move(map, shard, placement).await {
+                result = Err(failed(error.into()));
+                continue;
+            }
             let mut moved: MapCommand = MapCommand::Moved { shard, generation };
             if placement.awaits_backup {
                 match self.router.frozen_for(source).await {
@@ -179,6 +183,19 @@ impl Migrations {
             self.router.map_node.write(moved).await??;
         }
         result
+    }
+
+    /// The end of a move removes its source if that is leaving, and has no other shard.
+    async fn check_last_move(&self, map: &ShardMap, shard: ShardId, of: Placement) -> Result<(), MapError> {
+        let is_leaving =
+            self.router.map.get().groups.get(&of.group).is_some_and(|it| it.state == GroupState::Leaving);
+        let follows = |(other, it): (ShardId, Placement)| {
+            other > shard && (it.group, it.moving_to) == (of.group, of.moving_to)
+        };
+        if is_leaving && !map.placements().any(follows) {
+            self.router.check_removal(of.group).await?;
+        }
+        Ok(())
     }
 
     /// Returns whether a shard has left this group before the map knows of its arrival, while `from` leaves

@@ -1,5 +1,5 @@
 //! Brings a data group and the shard map back in line after one of them has lost committed entries, as in a
-//! recovery from a survivor. If no copy of a shard is left, it is [missing](super::missing).
+//! recovery from a survivor. Until then, a shard can be [missing](super::missing).
 //!
 //! The map records a generation only after a group has opened it, and a group freezes a shard only after the
 //! map has recorded the move. So a group that serves an older generation than the map has lost entries. So

@@ -285,6 +285,9 @@ impl Router {
                     *members = nodes.voters();
                 }
             }
+            if let MapChange::Leave { group } = change {
+                self.check_removal(group).await?;
+            }
             match (self.map_node.write(MapCommand::Change(change.clone())).await?, change) {
                 (Err(reason), MapChange::Join { group, members })
                     if reason == too_many_groups(FEW_GROUPS_MAX) =>

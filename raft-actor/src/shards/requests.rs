@@ -3,20 +3,22 @@
 //! In the router, they contain the application's values without a type. They have the types only while they
 //! are encoded or applied.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
     application::{Input, Output},
     copies::{BackupRequest, CopyInfo},
-    data_group::Owner,
+    data_group::{Owner, Stage},
     versions::Release,
 };
 use crate::{
     node::Consistency,
     sessions::{SessionCommand, SessionOutput},
     state_machine::Page,
-    types::{GroupId, LogIndex, NodeId},
+    types::{GroupId, LogIndex, NodeId, ShardId},
 };
 
 /// A request for one shard.
@@ -64,6 +66,8 @@ pub(super) enum Request<C = Input, Q = Input> {
     },
     /// Asks whether the receiver is [about to stop](super::departure).
     IsLeaving,
+    /// Asks which shards a group has or once had, before its [removal](super::removal).
+    Stages,
 }
 
 impl<C, Q> Request<C, Q> {
@@ -83,6 +87,7 @@ impl<C, Q> Request<C, Q> {
             Request::Feed { after, waits } => Request::Feed { after, waits },
             Request::TakeOver { old, new } => Request::TakeOver { old, new },
             Request::IsLeaving => Request::IsLeaving,
+            Request::Stages => Request::Stages,
         }
     }
 }
@@ -113,6 +118,7 @@ pub(super) enum Reply<O = Output, A = Output> {
     Index(LogIndex),
     Feed(Result<Page, String>),
     IsLeaving(bool),
+    Stages(BTreeMap<ShardId, (u64, Stage)>),
 }
 
 impl<O, A> Reply<O, A> {
@@ -130,6 +136,7 @@ impl<O, A> Reply<O, A> {
             Reply::Index(index) => Reply::Index(index),
             Reply::Feed(page) => Reply::Feed(page),
             Reply::IsLeaving(is_leaving) => Reply::IsLeaving(is_leaving),
+            Reply::Stages(stages) => Reply::Stages(stages),
         }
     }
 }

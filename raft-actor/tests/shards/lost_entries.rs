@@ -6,6 +6,7 @@ use futures_util::future;
 use raft_actor::{
     Consistency, GroupId, NodeId, ShardId,
     entry::LogWrite,
+    message::Message,
     node::recovery::ClusterRecovery,
     shards::{MAP_GROUP, MapChange},
     status::Health,
@@ -18,7 +19,7 @@ use super::{
     backups::{increment_all, save, send_all, try_save, values},
     cluster::{Cluster, NODES, SHARDS, join, leave},
     counters::Command::{Increment, SetAlarm},
-    releases::key_in,
+    releases::{imitate_last_release, key_in, lose},
 };
 use crate::support::simulate;
 
@@ -255,6 +256,121 @@ fn a_group_keeps_its_copy_if_the_owner_has_deleted_a_later_one() {
             crash_after_each_entry(&cluster, last.index).await;
             assert_eq!(missing(&cluster).await, Default::default());
             assert_eq!(values(&cluster.node(1)).await, [1; SHARDS as usize]);
+        });
+    }
+}
+
+#[test]
+fn a_group_does_not_leave_with_the_last_copy_of_a_shard() {
+    for (is_down, is_older) in [(false, false), (true, false), (false, true)] {
+        simulate(1, async |simulator| {
+            let (cluster, shard, _) = start(&simulator).await;
+            cluster.change(leave(2)).await;
+            for other in (0..SHARDS).filter(|it| *it != shard) {
+                cluster.change(move_to(other, GroupId(1))).await;
+            }
+            cluster.sleep(1000).await;
+            let last = last_entry(&cluster, GROUP).await;
+            cluster.change(move_to(shard, GroupId(1))).await;
+            let last_of_map = last_entry(&cluster, MAP_GROUP).await;
+            cluster.change(move_to(shard, GROUP)).await;
+            cluster.sleep(1000).await;
+            force(&cluster, GROUP, last).await;
+            cut_map(&cluster, last_of_map).await;
+            assert_eq!(missing(&cluster).await.0, [shard]);
+
+            if is_down {
+                cluster.crash(NodeId(4));
+                cluster.sleep(3000).await;
+            }
+            if is_older {
+                imitate_last_release(&cluster, 4);
+            }
+            let node = cluster.node(1);
+            let refusal = node.change(leave(3)).await.unwrap_err().to_string();
+            assert!(refusal.contains(&format!("the last copy of shard {shard},")), "{refusal}");
+
+            cluster.restart(NodeId(4)).await;
+            node.change(join(4, &[1])).await.unwrap();
+            cluster.sleep(10_000).await;
+            assert!(!cluster.change(leave(3)).await.groups.contains_key(&GROUP));
+            assert_eq!(values(&node).await, [1; SHARDS as usize]);
+        });
+    }
+}
+
+#[test]
+fn a_leaving_group_stays_until_it_has_handed_over_the_last_copy_of_a_shard() {
+    simulate(1, async |simulator| {
+        let (cluster, shard, other) = start(&simulator).await;
+        let (node, holder) = (cluster.node(1), GroupId(4));
+        for change in [join(4, &[4, 5]), join(5, &[2]), join(6, &[3])] {
+            cluster.change(change).await;
+        }
+        for id in 0..SHARDS {
+            cluster.change(move_to(id, if id == shard || id == other { holder } else { GroupId(1) })).await;
+        }
+        cluster.sleep(1000).await;
+        let (last, last_of_holder) = (last_entry(&cluster, GROUP).await, last_entry(&cluster, holder).await);
+        cluster.change(move_to(shard, GROUP)).await;
+        // Group 5 delays the last move, and group 6 the handover.
+        cluster.crash(NodeId(2));
+        cluster.crash(NodeId(3));
+        cluster.sleep(3000).await;
+        for change in [move_to(other, GroupId(5)), leave(4)] {
+            node.change(change).await.unwrap();
+        }
+        force(&cluster, holder, last_of_holder).await;
+        recover(&cluster, last).await;
+
+        for id in [2, 3].map(NodeId) {
+            cluster.restart(id).await;
+            cluster.sleep(20_000).await;
+        }
+        assert!(!cluster.settled().await.groups.contains_key(&holder));
+        assert_eq!(values(&node).await, [1; SHARDS as usize]);
+    });
+}
+
+#[test]
+fn a_group_that_is_down_can_leave_while_all_shards_are_served() {
+    simulate(1, async |simulator| {
+        let (cluster, ..) = start(&simulator).await;
+        for shard in 0..SHARDS {
+            cluster.change(move_to(shard, GroupId(1))).await;
+        }
+        cluster.crash(NodeId(4));
+        cluster.sleep(3000).await;
+        cluster.node(1).change(leave(3)).await.unwrap();
+        assert!(!cluster.node(1).map().await.unwrap().groups.contains_key(&GROUP));
+    });
+}
+
+#[test]
+fn a_group_can_leave_beside_an_older_release_or_a_hanging_node() {
+    for (seed, hangs) in [(1, false), (1, true), (2, true), (3, true)] {
+        simulate(seed, async |simulator| {
+            let (cluster, shard, _) = start(&simulator).await;
+            let node = cluster.node(1);
+            if hangs {
+                cluster.change(join(5, &[2, 3, 4])).await;
+                cluster.change(move_to(shard, GroupId(5))).await;
+                cluster.elect(5, 2).await;
+                cluster.intercept(2, |message| {
+                    if matches!(message, Message::ShardRequest(_)) {
+                        lose(message);
+                    }
+                });
+            } else {
+                imitate_last_release(&cluster, 4);
+                imitate_last_release(&cluster, 5);
+            }
+            // A group that never starts can't list its copies.
+            cluster.crash(NodeId(3));
+            node.change(join(4, &[3])).await.unwrap();
+            cluster.sleep(3000).await;
+            node.change(leave(4)).await.unwrap();
+            assert!(node.map().await.unwrap().former_groups.contains(&GroupId(4)));
         });
     }
 }
