@@ -190,7 +190,7 @@ impl Migrations {
         let is_leaving =
             self.router.map.get().groups.get(&of.group).is_some_and(|it| it.state == GroupState::Leaving);
         let follows = |(other, it): (ShardId, Placement)| {
-            other > shard && (it.group, it.moving_to) == (of.group, of.moving_to)
+            it.group == of.group && (it.moving_to.is_none() || it.moving_to == of.moving_to && other > shard)
         };
         if is_leaving && !map.placements().any(follows) {
             self.router.check_removal(of.group).await?;

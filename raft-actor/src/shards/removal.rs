@@ -4,9 +4,9 @@
 //! Released nodes apply that rule too. So this check precedes the two commands that can trigger it: the leave
 //! itself, and the end of the last move.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, future::join_all, stream};
 
 use super::{
     data_group::{Owner, Stage},
@@ -26,8 +26,7 @@ const PROBES_MAX: usize = 128;
 impl Router {
     /// Fails if `group` may have a copy of a shard that the map expects elsewhere, but that is not there.
     pub(super) async fn check_removal(&self, group: GroupId) -> Result<(), MapError> {
-        let holder = Target { owner: Owner { generation: 0, group }, ..Target::NODE };
-        let reply = self.send_to_group(holder, Request::Stages);
+        let reply = self.send_to_group(whole(group), Request::Stages);
         let stages = match timeout(self.runtime(), self.attempt_timeout(), reply).await {
             Some(Ok(Reply::Stages(stages))) => Some(stages),
             // The group is unavailable, or runs an older release. It may have a copy of any shard.
@@ -44,8 +43,11 @@ impl Router {
                 "group {group} {silence}may have the last copy of shard {shard}, and can't leave: {reason}"
             ))
         };
+        let older = if stages.is_none() { self.older_groups(map).await } else { BTreeSet::new() };
         let mut copies = Vec::new();
-        for (shard, placement) in map.placements().filter(|(_, it)| it.has_data()) {
+        for (shard, placement) in
+            map.placements().filter(|(_, it)| it.has_data() && !older.contains(&it.group))
+        {
             match stages.as_ref().map(|it| it.get(&shard)) {
                 _ if placement.group == group || placement.moving_to == Some(group) => {}
                 Some(Some(&(generation, Stage::Serving))) if generation > placement.generation => {
@@ -71,7 +73,7 @@ impl Router {
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
             let found = timeout(runtime, self.attempt_timeout(), self.find(map, shard, placement)).await;
-            match found.unwrap_or_else(|| Err(unavailable(placement, "it does not respond"))) {
+            match found.unwrap_or_else(|| Err(unconfirmed("the request has timed out"))) {
                 Err(_) if runtime.now() < deadline => sleep(runtime, backoff.next(runtime.random())).await,
                 result => return result,
             }
@@ -80,26 +82,40 @@ impl Router {
 
     /// Fails with the reason unless the shard is where the map expects it, or has moved on.
     async fn find(&self, map: &ShardMap, shard: ShardId, placement: Placement) -> Result<(), String> {
+        // Unlike a search, this request takes no snapshot.
         let owner = Target { shard, owner: placement.owner(), waits: false };
-        // Unlike a search, this request takes no snapshot. Releases before 0.1.3 do not know it.
-        let is_redirected = match self.send_to_group(owner, Request::Index(None)).await {
-            Ok(Reply::Index(_)) => return Ok(()),
-            outcome => outcome.is_ok(),
-        };
-        match self.search(map, shard, placement).await {
-            Ok(None) => Ok(()),
-            Ok(Some(_)) => Err("that shard is missing; if its copy has no group to move to, start one with \
-                                `raftctl shard join`; see `raftctl health`"
-                .to_owned()),
-            Err(error) => match error.downcast_ref() {
-                // Release 0.1.1 knows neither request, and must not block every leave during an upgrade.
-                Some(WriteError::Malformed | WriteError::Rejected { .. }) if !is_redirected => Ok(()),
-                _ => Err(unavailable(placement, &error.to_string())),
-            },
+        if let Ok(Reply::Index(_)) = self.send_to_group(owner, Request::Index(None)).await {
+            return Ok(());
         }
+        match self.search(map, shard, placement).await.map_err(|error| unconfirmed(&error.to_string()))? {
+            None => Ok(()),
+            Some(_) => Err("that shard is missing; if its copy has no group to move to, start one with \
+                            `raftctl shard join`; see `raftctl health`"
+                .to_owned()),
+        }
+    }
+
+    /// Returns the groups that work, but run only releases before 0.1.3. To confirm all of its shards, such a
+    /// group would have to take a snapshot of each.
+    async fn older_groups(&self, map: &ShardMap) -> BTreeSet<GroupId> {
+        let is_older = |group| async move {
+            // No group has this shard.
+            let nothing = Target { shard: ShardId(u32::MAX), ..whole(group) };
+            let read = self.look(nothing.shard, nothing.owner).await;
+            matches!(read, Ok(_) | Err(WriteError::Malformed | WriteError::Rejected { .. }))
+                && self.send_to_group(nothing, Request::Index(None)).await.is_err()
+        };
+        let probes = map.groups.keys().map(|&group| async move {
+            timeout(self.runtime(), self.attempt_timeout(), is_older(group)).await?.then_some(group)
+        });
+        join_all(probes).await.into_iter().flatten().collect()
     }
 }
 
-fn unavailable(placement: Placement, cause: &str) -> String {
-    format!("that shard is unavailable in group {} ({cause}); see `raftctl health`", placement.group)
+fn whole(group: GroupId) -> Target {
+    Target { owner: Owner { generation: 0, group }, ..Target::NODE }
+}
+
+fn unconfirmed(cause: &str) -> String {
+    format!("no other group confirms that it has the shard ({cause}); see `raftctl health`")
 }
