@@ -10,7 +10,7 @@ use futures_util::{StreamExt, TryStreamExt, future::join_all, stream};
 
 use super::{
     data_group::{Owner, Stage},
-    map::{MapError, Placement, ShardMap},
+    map::{GroupState, MapError, Placement, ShardMap},
     migration::{RETRY_MAX, RETRY_MIN},
     requests::{Reply, Request},
     routing::{Router, Target, write_error},
@@ -27,29 +27,32 @@ impl Router {
     /// Fails if `group` may have a copy of a shard that the map expects elsewhere, but that is not there.
     pub(super) async fn check_removal(&self, group: GroupId) -> Result<(), MapError> {
         let reply = self.send_to_group(whole(group), Request::Stages);
-        let stages = match timeout(self.runtime(), self.attempt_timeout(), reply).await {
+        let reply = timeout(self.runtime(), self.attempt_timeout(), reply).await;
+        let is_older = matches!(reply, Some(Err(WriteError::Malformed | WriteError::Rejected { .. })));
+        let stages = match reply {
             Some(Ok(Reply::Stages(stages))) => Some(stages),
             // The group is unavailable, or runs an older release. It may have a copy of any shard.
             _ => None,
         };
         // This map is at least as new as the stages.
         let map = &self.read_map().await.map_err(write_error)?;
-        if !map.groups.contains_key(&group) {
-            return Ok(());
-        }
+        let Some(state) = map.groups.get(&group).map(|it| it.state) else { return Ok(()) };
         let silence = if stages.is_none() { "does not list its copies, so it " } else { "" };
         let refusal = |shard: ShardId, reason: &str| {
             MapError::Refused(format!(
                 "group {group} {silence}may have the last copy of shard {shard}, and can't leave: {reason}"
             ))
         };
-        let older = if stages.is_none() { self.older_groups(map).await } else { BTreeSet::new() };
+        // Older releases delete a copy without any confirmation, and a new group has none.
+        let exempt = match is_older || state == GroupState::Starting {
+            true => self.older_groups(map).await,
+            false => BTreeSet::new(),
+        };
         let mut copies = Vec::new();
-        for (shard, placement) in
-            map.placements().filter(|(_, it)| it.has_data() && !older.contains(&it.group))
-        {
+        for (shard, placement) in map.placements().filter(|(_, it)| it.has_data()) {
             match stages.as_ref().map(|it| it.get(&shard)) {
                 _ if placement.group == group || placement.moving_to == Some(group) => {}
+                None if exempt.contains(&placement.group) => {}
                 Some(Some(&(generation, Stage::Serving))) if generation > placement.generation => {
                     return Err(refusal(shard, "the map has lost the move to it; try again in a moment"));
                 }
@@ -87,11 +90,15 @@ impl Router {
         if let Ok(Reply::Index(_)) = self.send_to_group(owner, Request::Index(None)).await {
             return Ok(());
         }
-        match self.search(map, shard, placement).await.map_err(|error| unconfirmed(&error.to_string()))? {
-            None => Ok(()),
-            Some(_) => Err("that shard is missing; if its copy has no group to move to, start one with \
-                            `raftctl shard join`; see `raftctl health`"
+        match self.search(map, shard, placement).await {
+            Ok(None) => Ok(()),
+            Ok(Some(_)) => Err("that shard is missing; if its copy has no group to move to, start one with \
+                                `raftctl shard join`; see `raftctl health`"
                 .to_owned()),
+            Err(error) if error.downcast_ref() == Some(&WriteError::Malformed) => {
+                Err("a node with release 0.1.1 can't report that shard; upgrade all nodes".to_owned())
+            }
+            Err(error) => Err(unconfirmed(&error.to_string())),
         }
     }
 

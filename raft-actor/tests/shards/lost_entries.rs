@@ -347,6 +347,20 @@ fn a_group_that_is_down_can_leave_while_all_shards_are_served() {
 }
 
 #[test]
+fn a_group_that_is_down_does_not_leave_while_an_older_one_cannot_confirm_its_shards() {
+    simulate(1, async |simulator| {
+        let (cluster, ..) = start(&simulator).await;
+        cluster.change(join(4, &[3])).await;
+        imitate_last_release(&cluster, 4);
+        imitate_last_release(&cluster, 5);
+        cluster.crash(NodeId(3));
+        cluster.sleep(3000).await;
+        let refusal = cluster.node(1).change(leave(4)).await.unwrap_err().to_string();
+        assert!(refusal.contains("upgrade all nodes"), "{refusal}");
+    });
+}
+
+#[test]
 fn a_group_can_leave_beside_an_older_release_or_a_hanging_node() {
     for (seed, hangs) in [(1, false), (1, true), (2, true), (3, true)] {
         simulate(seed, async |simulator| {
