@@ -4,7 +4,10 @@
 //! Released nodes apply that rule too. So this check precedes the two commands that can trigger it: the leave
 //! itself, and the end of the last move.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use futures_util::{StreamExt, TryStreamExt, future::join_all, stream};
 
@@ -12,8 +15,10 @@ use super::{
     data_group::{Owner, Stage},
     map::{GroupState, MapError, Placement, ShardMap},
     migration::{RETRY_MAX, RETRY_MIN},
+    peers::unreachable,
+    replica::Replica,
     requests::{Reply, Request},
-    routing::{Router, Target, write_error},
+    routing::{Outcome, Router, Target, write_error},
 };
 use crate::{
     error::WriteError,
@@ -23,14 +28,22 @@ use crate::{
 
 const PROBES_MAX: usize = 128;
 
+impl Replica {
+    /// Carries out a [`Request::Stages`].
+    pub(super) async fn list_stages(&self) -> Outcome {
+        let stages = self.read(|shards| shards.stages()).await.map_err(write_error)?;
+        Ok(Reply::Stages(postcard::to_allocvec(&stages).map_err(unreachable)?.into()))
+    }
+}
+
 impl Router {
     /// Fails if `group` may have a copy of a shard that the map expects elsewhere, but that is not there.
     pub(super) async fn check_removal(&self, group: GroupId) -> Result<(), MapError> {
         let reply = self.send_to_group(whole(group), Request::Stages);
         let reply = timeout(self.runtime(), self.attempt_timeout(), reply).await;
         let is_older = matches!(reply, Some(Err(WriteError::Malformed | WriteError::Rejected { .. })));
-        let stages = match reply {
-            Some(Ok(Reply::Stages(stages))) => Some(stages),
+        let stages: Option<BTreeMap<ShardId, (u64, Stage)>> = match reply {
+            Some(Ok(Reply::Stages(bytes))) => postcard::from_bytes(&bytes).ok(),
             // The group is unavailable, or runs an older release. It may have a copy of any shard.
             _ => None,
         };

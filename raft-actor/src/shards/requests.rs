@@ -3,22 +3,20 @@
 //! In the router, they contain the application's values without a type. They have the types only while they
 //! are encoded or applied.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
     application::{Input, Output},
     copies::{BackupRequest, CopyInfo},
-    data_group::{Owner, Stage},
+    data_group::Owner,
     versions::Release,
 };
 use crate::{
     node::Consistency,
     sessions::{SessionCommand, SessionOutput},
     state_machine::Page,
-    types::{GroupId, LogIndex, NodeId, ShardId},
+    types::{GroupId, LogIndex, NodeId},
 };
 
 /// A request for one shard.
@@ -118,7 +116,8 @@ pub(super) enum Reply<O = Output, A = Output> {
     Index(LogIndex),
     Feed(Result<Page, String>),
     IsLeaving(bool),
-    Stages(BTreeMap<ShardId, (u64, Stage)>),
+    /// Encoded with Postcard, because each application would otherwise compile their codecs.
+    Stages(Bytes),
 }
 
 impl<O, A> Reply<O, A> {

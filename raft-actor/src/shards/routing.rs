@@ -340,7 +340,7 @@ impl Router {
             }
             Request::TakeOver { old, new } => Ok(Reply::Step(self.take_over(&replica()?, old, new).await)),
             Request::IsLeaving => Ok(Reply::IsLeaving(self.is_leaving.load(Ordering::Relaxed))),
-            Request::Stages => replica()?.read(|it| Reply::Stages(it.stages())).await.map_err(write_error),
+            Request::Stages => replica()?.list_stages().await,
             Request::Release => Ok(Reply::Release(self.release())),
             Request::Check { exporter, checksum } => self.check(target, exporter, checksum).await,
             Request::Backup(request) => self.serve_backup(&replica()?, target, request).await,

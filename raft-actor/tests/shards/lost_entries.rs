@@ -289,6 +289,7 @@ fn a_group_does_not_leave_with_the_last_copy_of_a_shard() {
             let node = cluster.node(1);
             let refusal = node.change(leave(3)).await.unwrap_err().to_string();
             assert!(refusal.contains(&format!("the last copy of shard {shard},")), "{refusal}");
+            assert_eq!(refusal.contains("does not list its copies"), is_down || is_older, "{refusal}");
 
             cluster.restart(NodeId(4)).await;
             node.change(join(4, &[1])).await.unwrap();
