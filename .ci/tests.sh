@@ -148,31 +148,29 @@ step_torture() {
 }
 
 step_fuzzers() {
-    need_crate cargo-fuzz 0.13.2
     need_program c++ g++
-    lock_as_the_workspace raft-actor/fuzz/Cargo.toml
-    local corpus name
+    local manifest=raft-actor/fuzz/Cargo.toml host corpus name
+    lock_as_the_workspace "$manifest"
+    host=$(rustc --print host-tuple)
+    # `cargo fuzz` would build the libraries again for each package. With `--target`, build scripts get no flags.
+    local flags=(--cfg fuzzing -Cdebug-assertions -Cpasses=sancov-module
+        -Cllvm-args=-sanitizer-coverage-{level=4,inline-8bit-counters,pc-table,trace-compares})
+    RUSTFLAGS=${flags[*]} CARGO_PROFILE_RELEASE_LTO=off \
+        cargo build --quiet --release --workspace --target "$host" --manifest-path "$manifest"
     for corpus in */fuzz/corpus/*; do
         name=${corpus##*/}
         echo "    $name"
         # The fuzzer adds its inputs to the first directory.
         mkdir -p "$scratch/corpus/$name"
-        cargo fuzz run --sanitizer none --fuzz-dir "${corpus%/corpus/*}" "$name" "$scratch/corpus/$name" \
-            "$corpus" -- -max_total_time=120 -timeout=30 -malloc_limit_mb=256 -max_len=4096 -verbosity=0
+        "$CARGO_TARGET_DIR/$host/release/$name" "$scratch/corpus/$name" "$corpus" -max_total_time=120 -timeout=30 \
+            -malloc_limit_mb=256 -max_len=4096 -verbosity=0 -print_final_stats=1 \
+            -artifact_prefix="$CARGO_TARGET_DIR/$name-"
     done
 }
 
-# test_mutants PART: tests every sixth mutant.
-test_mutants() {
+step_mutants() {
     need_program ip iproute2
-    local names
-    names=$(basename -s .patch raft-actor/testkit/mutants/*.patch | sed -n "$1~6p")
-    CARGO_INCREMENTAL=1 cargo run --quiet --locked -p raft-actor-testkit --bin mutants -- $names
+    # With `--package`, the dependencies would get other features, and cargo would build them again.
+    cargo build --quiet --workspace --locked --bin mutants --example simulate
+    "$CARGO_TARGET_DIR/debug/mutants"
 }
-
-step_mutants_1() { test_mutants 1; }
-step_mutants_2() { test_mutants 2; }
-step_mutants_3() { test_mutants 3; }
-step_mutants_4() { test_mutants 4; }
-step_mutants_5() { test_mutants 5; }
-step_mutants_6() { test_mutants 6; }

@@ -2,6 +2,8 @@
 //!
 //! `cargo run -p raft-actor-testkit --bin mutants -- --help`
 
+mod schemata;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     error::Error,
@@ -26,7 +28,7 @@ Options:
   --list     List the bugs
   --help     Print this help";
 
-/// Each bug needs a build, but only one test.
+/// Optimization would take longer than it saves in these few tests.
 const UNOPTIMIZED: &str = "--config profile.dev.package.raft-actor.opt-level=0 \
     --config profile.dev.package.raft-actor-testkit.opt-level=0";
 
@@ -70,45 +72,36 @@ fn run(arguments: impl Iterator<Item = String>) -> Result<bool, Box<dyn Error>> 
         mutants.iter().for_each(|mutant| println!("{}\n    {}", mutant.name, mutant.bug));
         return Ok(true);
     }
-    for mutant in &mutants {
-        mutant.apply(|file| fs::read_to_string(root.join(file)))?;
-    }
+    let changed = schemata::combine(&mutants, |file| fs::read_to_string(root.join(file)))?;
     if has("--check") {
         println!("{} patches apply", mutants.len());
         return Ok(true);
     }
-    test(&Sources::copy(&root)?, &mutants)
+    test(&Sources::copy(&root, changed)?, &mutants)
 }
 
 /// Tests each bug, and prints the results. Returns whether the tests find every bug.
 fn test(sources: &Sources, mutants: &[Mutant]) -> Result<bool, Box<dyn Error>> {
     let commands: BTreeSet<&str> = mutants.iter().map(|mutant| mutant.caught_by.as_str()).collect();
+    let packages = commands.iter().filter_map(|it| it.split(" -p ").nth(1)?.split(' ').next()).collect();
     for command in commands {
-        let output = sources.run(command)?;
+        let output = sources.run(command, &packages, "")?;
         if !output.status.success() {
-            return Err(format!("`{command}` fails even without a bug:\n{}", text_of(&output)).into());
+            return Err(format!("`{command}` fails without an active bug:\n{}", text_of(&output)).into());
         }
     }
     let mut caught = 0;
-    for mutant in mutants {
-        let Mutant { name, caught_by, fails_with, .. } = mutant;
-        let changed = mutant.apply(|file| sources.read(file))?;
-        let read = |file: &String| sources.read(file).map(|text| (file.clone(), text));
-        let original: BTreeMap<String, String> = changed.keys().map(read).collect::<io::Result<_>>()?;
-        sources.write(&changed)?;
-        let build = sources.run(&format!("{caught_by} --no-run"))?;
-        match build.status.success().then(|| sources.run(caught_by)).transpose()? {
-            None => println!("{name}: DOES NOT COMPILE\n{}", text_of(&build)),
-            Some(run) if run.status.success() => println!("{name}: NOT CAUGHT by `{caught_by}`"),
-            Some(run) if !text_of(&run).contains(fails_with) => {
-                println!("{name}: DOES NOT FAIL WITH {fails_with:?}\n{}", text_of(&run));
-            }
-            Some(_) => {
-                println!("{name}: caught");
-                caught += 1;
-            }
+    for Mutant { name, caught_by, fails_with, .. } in mutants {
+        let run = sources.run(caught_by, &packages, name)?;
+        let text = text_of(&run);
+        if run.status.success() {
+            println!("{name}: NOT CAUGHT by `{caught_by}`");
+        } else if let Some(missing) = ["test failed", fails_with].iter().find(|it| !text.contains(**it)) {
+            println!("{name}: DOES NOT FAIL WITH {missing:?}\n{text}");
+        } else {
+            println!("{name}: caught");
+            caught += 1;
         }
-        sources.write(&original)?;
     }
     println!("{caught} of {} bugs caught", mutants.len());
     Ok(caught == mutants.len())
@@ -117,15 +110,15 @@ fn test(sources: &Sources, mutants: &[Mutant]) -> Result<bool, Box<dyn Error>> {
 /// A copy of the sources.
 struct Sources {
     folder: PathBuf,
-    /// The target folder of the original. It contains all dependencies, so only the packages of the copy are
-    /// built.
+    /// The copy's own target directory. cargo tells two copies of a workspace apart only by their mtimes, so
+    /// in a shared one, each could run the other's executables.
     target: PathBuf,
 }
 
 impl Sources {
-    /// Copies all source files, including uncommitted ones. Writes only files that differ, so that cargo does
-    /// not rebuild everything.
-    fn copy(root: &Path) -> Result<Sources, Box<dyn Error>> {
+    /// Copies all source files, including uncommitted ones, with the contents in `changed`. Writes only files
+    /// that differ, so that cargo does not rebuild everything.
+    fn copy(root: &Path, mut changed: BTreeMap<String, String>) -> Result<Sources, Box<dyn Error>> {
         let folder = root.join("target/mutants/source");
         fs::create_dir_all(&folder)?;
         let mut copied = BTreeSet::new();
@@ -135,7 +128,7 @@ impl Sources {
                 // The file is deleted, but git still knows it.
                 continue;
             }
-            let content = fs::read(from)?;
+            let content = changed.remove(&path).map_or_else(|| fs::read(from), |text| Ok(text.into()))?;
             if !fs::read(&to).is_ok_and(|old| old == content) {
                 fs::create_dir_all(to.parent().unwrap_or(&folder))?;
                 fs::write(&to, content)?;
@@ -143,26 +136,20 @@ impl Sources {
             copied.insert(to);
         }
         remove_others(&folder, &copied)?;
-        let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), PathBuf::from);
-        Ok(Sources { folder, target })
+        Ok(Sources { folder, target: root.join("target/mutants/target") })
     }
 
-    fn read(&self, file: &str) -> io::Result<String> {
-        fs::read_to_string(self.folder.join(file))
-    }
-
-    fn write(&self, files: &BTreeMap<String, String>) -> io::Result<()> {
-        files.iter().try_for_each(|(file, text)| fs::write(self.folder.join(file), text))
-    }
-
-    /// Runs a command in the copy, and waits for it.
-    fn run(&self, command: &str) -> io::Result<Output> {
+    /// Runs a command in the copy with one active bug, and waits for it. All commands select the same
+    /// `packages`, because cargo would otherwise resolve other features, and build everything again.
+    fn run(&self, command: &str, packages: &BTreeSet<&str>, bug: &str) -> io::Result<Output> {
         // Build no examples or documentation, and unit tests only if the command names them.
         let targets = if command.contains(" --lib ") { "" } else { "--test=*" };
         let command = command.replacen("cargo test", &format!("cargo test {targets} {UNOPTIMIZED}"), 1);
         let mut words = command.split_whitespace();
         Command::new(words.next().unwrap_or_default())
             .args(words)
+            .args(packages.iter().flat_map(|package| ["-p", package]))
+            .env(schemata::VARIABLE, bug)
             .current_dir(&self.folder)
             .env("CARGO_TARGET_DIR", &self.target)
             // Some patches leave a variable unused, so warnings must not be errors.
