@@ -61,14 +61,14 @@ fn problem_with((number, names): &(String, Vec<String>), tests: &str) -> Option<
 #[test]
 fn the_page_lists_every_bug_in_order() {
     let numbers: Vec<String> =
-        rows(&read("docs/src/contributing/bugs.md")).into_iter().map(|(number, _)| number).collect();
+        rows(&read("raft-actor/tests/bugs.md")).into_iter().map(|(number, _)| number).collect();
     assert_eq!(numbers, (1..=BUGS).map(|number| number.to_string()).collect::<Vec<_>>());
 }
 
 #[test]
 fn every_script_and_test_on_the_page_exists() {
     let tests = tests();
-    let rows = rows(&read("docs/src/contributing/bugs.md"));
+    let rows = rows(&read("raft-actor/tests/bugs.md"));
     report(rows.iter().filter_map(|row| problem_with(row, &tests)).collect());
 }
 

@@ -91,7 +91,6 @@ fn errors(name: &str, sources: &[String]) -> String {
     let outcomes: &[&str] = match name {
         "WriteError" => &["The write was rejected: ", "The write was not applied: "],
         "ChangeError" => &["Nothing was changed: "],
-        "TransferError" => &["Leadership was not transferred: "],
         _ => &[],
     };
     let variants = sources.iter().flat_map(|source| documented(source, &format!("pub enum {name}")));
@@ -169,12 +168,11 @@ fn usages(root: &Command) -> String {
     table(["Command", "What it does"], rows)
 }
 
-/// Returns the options of each command, except those in `shared`. Commands with the same option share a row.
-fn options(root: &Command, shared: &[&str]) -> String {
+/// Returns the options of each command. Commands with the same option share a row.
+fn options(root: &Command) -> String {
     let mut rows: Vec<[String; 3]> = Vec::new();
     for (name, command) in commands(root) {
-        let visible = command.get_opts().filter(|option| !option.is_hide_set());
-        for option in visible.filter(|option| !shared.contains(&option.get_id().as_str())) {
+        for option in command.get_opts().filter(|option| !option.is_hide_set()) {
             let long = option.get_long().unwrap_or_default();
             let row = [format!("`{name}`"), format!("`--{long}`"), meaning(option)];
             match rows.iter_mut().find(|earlier| earlier[1..] == row[1..]) {
@@ -184,17 +182,6 @@ fn options(root: &Command, shared: &[&str]) -> String {
         }
     }
     table(["Command", "Option", "Meaning"], rows)
-}
-
-/// Returns the options of the example application, except settings and the options that `raftctl` has, too.
-fn own_options() -> String {
-    let mut shared = vec!["config", "node", "json"];
-    let settings = example_app::settings::definitions();
-    shared.extend(settings.iter().map(|setting| setting.name));
-    let raftctl = raftctl::commands::command_line();
-    let dev = raftctl.find_subcommand("dev").expect("there is a command for local clusters");
-    shared.extend(dev.get_opts().map(|option| option.get_id().as_str()));
-    options(&example_app::commands::command_line(), &shared)
 }
 
 /// Returns the help text of an option, with its default if it has one.
@@ -215,7 +202,7 @@ fn generated(name: &str) -> String {
             settings(&example_app::settings::definitions()[DEFINITIONS.len()..])
         }
         "commands of raftctl" => usages(&raftctl()),
-        "options of raftctl" => options(&raftctl(), &[]),
+        "options of raftctl" => options(&raftctl()),
         "common options of raftctl" => {
             let options = raftctl();
             let rows = options
@@ -224,11 +211,9 @@ fn generated(name: &str) -> String {
             table(["Option", "Meaning"], rows)
         }
         "commands of the example application" => usages(&example_app::commands::command_line()),
-        "options of the example application" => own_options(),
         "errors of any application" => http_errors(),
         "metrics" => metrics(false),
         "metrics of the leader" => metrics(true),
-        "errors of HttpClient" => errors("ClientError", &[read("raft-net-http/client/src/http.rs")]),
         error => errors(error, &ERRORS.map(|file| read(&format!("raft-actor/src/{file}.rs")))),
     }
 }
@@ -258,16 +243,16 @@ fn every_generated_table_is_current() {
 }
 
 #[test]
-fn every_error_has_a_table() {
+fn the_page_names_every_error_and_each_variant_says_what_to_do() {
     let page = read("docs/src/reference/errors.md");
-    for file in ERRORS {
-        let source = read(&format!("raft-actor/src/{file}.rs"));
+    let files = ERRORS.map(|file| format!("raft-actor/src/{file}.rs"));
+    for source in files.iter().map(|file| read(file)).chain([read("raft-net-http/client/src/http.rs")]) {
         let names = source.lines().filter_map(|line| line.strip_prefix("pub enum ")?.strip_suffix("Error {"));
         for name in names {
-            assert!(
-                page.contains(&format!("<!-- generated: {name}Error -->")),
-                "errors.md has a table for {name}Error"
-            );
+            assert!(page.contains(&format!("`{name}Error`")), "errors.md names {name}Error");
+            for (variant, doc) in documented(&source, &format!("pub enum {name}Error")) {
+                assert!(doc.contains("What to do: "), "{name}Error::{variant}");
+            }
         }
     }
 }

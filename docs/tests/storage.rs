@@ -1,10 +1,10 @@
-//! Checks that every row of the tables in `contributing/storage.md` names an existing test.
+//! Checks that every row of the tables in `raft-storage-file/tests/README.md` names an existing test.
 
 use crate::{book::report, figure_2::read};
 
 /// Returns each test in the last cell of a row, together with the first cell of that row.
 fn rows() -> Vec<(String, String)> {
-    let page = read("docs/src/contributing/storage.md");
+    let page = read("raft-storage-file/tests/README.md");
     let lines = page.lines().filter(|line| line.starts_with("| ") && !line.ends_with("| Test |"));
     let rows = lines.flat_map(|line| {
         let cells: Vec<&str> = line.trim_matches('|').split('|').map(str::trim).collect();

@@ -70,9 +70,7 @@ pub(super) fn book() -> Vec<Page> {
 
 /// Returns all pages: the book, the READMEs, and the files in the root directory.
 pub(super) fn all() -> Vec<Page> {
-    let mut pages = walk("", &["md"]);
-    pages.retain(|page| !page.path.contains("/tests/"));
-    pages
+    walk("", &["md"])
 }
 
 pub(super) fn pictures() -> Vec<Page> {

@@ -1,6 +1,5 @@
 //! A custom log storage that wraps another one and measures it.
 
-// ANCHOR: measured
 use std::{
     sync::{
         Arc,
@@ -28,12 +27,14 @@ impl<L: LogStorage> LogStorage for Measured<L> {
         self.log.recover().await
     }
 
+    // ANCHOR: measured
     async fn write(&mut self, writes: &[LogWrite]) -> Result<(), StorageError> {
         let start = Instant::now();
         let result = self.log.write(writes).await;
         self.longest.fetch_max(start.elapsed().as_micros() as u64, Ordering::Relaxed);
         result
     }
+    // ANCHOR_END: measured
 
     async fn read(
         &mut self,
@@ -64,7 +65,6 @@ impl<L: LogStorage> LogStorage for Measured<L> {
         self.log.scrubber()
     }
 }
-// ANCHOR_END: measured
 
 // ANCHOR: suite
 use raft_actor::{ClusterId, NodeId};

@@ -553,8 +553,8 @@ impl Scan {
         Ok(LogEnd::Clean)
     }
 
-    /// Decides whether a missing frame is the end of the log, an incomplete write, or damage. The book lists
-    /// all cases in "Requirements for storage".
+    /// Decides whether a missing frame is the end of the log, an incomplete write, or damage. All cases are
+    /// in `tests/README.md`.
     fn decide_end(&self, segment: &Segment, found: &Found, flushed_seq: u64) -> Result<LogEnd, StorageError> {
         let expected = self.last_seq + 1;
         let rest = Rest::read(segment, expected)?;
