@@ -152,11 +152,12 @@ step_fuzzers() {
     local manifest=raft-actor/fuzz/Cargo.toml host corpus name
     lock_as_the_workspace "$manifest"
     host=$(rustc --print host-tuple)
-    # `cargo fuzz` would build the libraries again for each package. With `--target`, build scripts get no flags.
-    local flags=(--cfg fuzzing -Cdebug-assertions -Cpasses=sancov-module
-        -Cllvm-args=-sanitizer-coverage-{level=4,inline-8bit-counters,pc-table,trace-compares})
-    RUSTFLAGS=${flags[*]} CARGO_PROFILE_RELEASE_LTO=off \
-        cargo build --quiet --release --workspace --target "$host" --manifest-path "$manifest"
+    # These are the flags of `cargo fuzz`, which would build the libraries again for each package.
+    # With `--target`, build scripts get no flags.
+    local flags=(--cfg fuzzing -Cdebug-assertions -Ccodegen-units=1 -Cpasses=sancov-module
+        -Cllvm-args=-sanitizer-coverage-{level=4,inline-8bit-counters,pc-table,trace-compares,stack-depth}
+        -Cllvm-args=-simplifycfg-branch-fold-threshold=0)
+    RUSTFLAGS=${flags[*]} cargo build --quiet --release --workspace --target "$host" --manifest-path "$manifest"
     for corpus in */fuzz/corpus/*; do
         name=${corpus##*/}
         echo "    $name"

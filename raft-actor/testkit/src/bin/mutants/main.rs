@@ -83,7 +83,7 @@ fn run(arguments: impl Iterator<Item = String>) -> Result<bool, Box<dyn Error>> 
 /// Tests each bug, and prints the results. Returns whether the tests find every bug.
 fn test(sources: &Sources, mutants: &[Mutant]) -> Result<bool, Box<dyn Error>> {
     let commands: BTreeSet<&str> = mutants.iter().map(|mutant| mutant.caught_by.as_str()).collect();
-    let packages = commands.iter().filter_map(|it| it.split(" -p ").nth(1)?.split(' ').next()).collect();
+    let packages = commands.iter().map(|command| package_of(command)).collect();
     for command in commands {
         let output = sources.run(command, &packages, "")?;
         if !output.status.success() {
@@ -105,6 +105,10 @@ fn test(sources: &Sources, mutants: &[Mutant]) -> Result<bool, Box<dyn Error>> {
     }
     println!("{caught} of {} bugs caught", mutants.len());
     Ok(caught == mutants.len())
+}
+
+fn package_of(command: &str) -> &str {
+    command.split_whitespace().skip_while(|word| *word != "-p").nth(1).unwrap_or_default()
 }
 
 /// A copy of the sources.
@@ -144,11 +148,13 @@ impl Sources {
     fn run(&self, command: &str, packages: &BTreeSet<&str>, bug: &str) -> io::Result<Output> {
         // Build no examples or documentation, and unit tests only if the command names them.
         let targets = if command.contains(" --lib ") { "" } else { "--test=*" };
-        let command = command.replacen("cargo test", &format!("cargo test {targets} {UNOPTIMIZED}"), 1);
-        let mut words = command.split_whitespace();
-        Command::new(words.next().unwrap_or_default())
-            .args(words)
+        // Tests of the other packages can match the filter too, but must not count.
+        let runner = format!(r#"[ "$CARGO_PKG_NAME" != "{}" ] || exec "$0" "$@""#, package_of(command));
+        Command::new("cargo")
+            .args(format!("test {targets} {UNOPTIMIZED}").split_whitespace())
+            .args(["--config", &format!("target.'cfg(unix)'.runner = ['sh', '-c', '{runner}']")])
             .args(packages.iter().flat_map(|package| ["-p", package]))
+            .args(command.trim_start_matches("cargo test").split_whitespace())
             .env(schemata::VARIABLE, bug)
             .current_dir(&self.folder)
             .env("CARGO_TARGET_DIR", &self.target)
