@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use actix_web::middleware::DefaultHeaders;
 use raft_service::{
     Error, EventStream, Feed, FeedEvent, FeedView, IdempotencyKey, LastEventId, Position, Queries, Service,
-    StateMachine, web,
+    StateMachine, StrictJson, web,
 };
 use serde::{Deserialize, Serialize};
 
@@ -108,7 +108,7 @@ async fn buy(
     raft: Service<Tickets>,
     key: IdempotencyKey,
     user: web::Path<String>,
-    order: web::Json<Buy>,
+    order: StrictJson<Buy>,
 ) -> Result<web::Json<Outcome>, Error> {
     Ok(web::Json(raft.write_once(key, user.as_str(), Command::Buy(order.0)).await?))
 }
