@@ -209,7 +209,7 @@ fn a_stale_backup_names_the_groups_whose_logs_have_more() {
 }
 
 #[test]
-fn one_command_restores_a_shard_that_a_recovered_group_lacks() {
+fn one_command_restores_the_shards_that_a_recovered_group_lacks() {
     let (mut cluster, directory) = (start(1, 3, 1), tempfile::tempdir().unwrap());
     for node in 2..=4 {
         repeat(&cluster, &format!("member add {node} {} --learner --group 0", cluster.address(node)));
@@ -221,27 +221,26 @@ fn one_command_restores_a_shard_that_a_recovered_group_lacks() {
     let restore = format!("shard restore {file} --yes-i-know-that-writes-may-be-lost");
     assert!(raftctl(&cluster, &restore).unwrap_err().contains("no group reports a missing shard"));
 
-    let shards = Vec::from_iter((0..KEYS).map(|key| repeat(&cluster, &format!("shard find k{key} --json"))));
-    let found = Vec::from_iter(shards.iter().map(|it| serde_json::from_str::<Value>(it).unwrap()));
-    let in_group = |group: u32| found.iter().position(|it| it["group"] == group).unwrap();
+    let key = (0..KEYS).find(|key| repeat(&cluster, &format!("shard find k{key}")).contains("in group 2"));
     // After a linearizable read, the survivor has all writes so far.
-    let query = json!({ "get": { "key": format!("k{}", in_group(2)) } });
+    let query = json!({ "get": { "key": format!("k{}", key.unwrap()) } });
     Operator::new([cluster.address(2)], Duration::from_secs(60)).query(&query).unwrap();
     cluster.kill(2);
-    let shard = &found[in_group(1)]["shard"];
-    repeat(&cluster, &format!("shard move {shard} 2"));
+    // After a mere move, group 1 could still have its old copy, and the shard would need no backup.
+    repeat(&cluster, "shard leave 1");
     for node in [3, 4] {
         cluster.kill(node);
         fs::remove_dir_all(cluster.data(node).join("group2")).unwrap();
     }
     System::new().block_on(survivor::recover(&cluster.data(2).join("group2"), true)).unwrap();
     (2..=4).for_each(|node| cluster.start(node));
-    let reports = || repeat(&cluster, "status").contains("Alarm: shards missing. 1 shard is unavailable.");
+    let finds_all = || raftctl(&cluster, &format!("shard restore {file}")).unwrap_err().contains("16 of 32");
+    wait_until(Duration::from_secs(60), "the search for the shards", finds_all);
+    let reports = || repeat(&cluster, "status").contains("Alarm: shards missing. 16 shards are unavailable.");
     wait_until(Duration::from_secs(60), "the alarm", reports);
     assert!(raftctl(&cluster, "health --ignore-warnings").is_err());
-    assert!(raftctl(&cluster, &format!("shard restore {file}")).unwrap_err().contains("1 of 32"));
 
-    assert_eq!(raftctl(&cluster, &restore).unwrap(), "missing shards that are available again: 1\n");
+    assert_eq!(raftctl(&cluster, &restore).unwrap(), "missing shards that are available again: 16\n");
     (0..KEYS).for_each(|key| assert_eq!(get(&cluster, key), key));
     repeat(&cluster, "shard spread");
     raftctl(&cluster, "health --wait 60s").unwrap();
