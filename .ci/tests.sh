@@ -152,7 +152,7 @@ step_fuzzers() {
     local manifest=raft-actor/fuzz/Cargo.toml host corpus name
     lock_as_the_workspace "$manifest"
     host=$(rustc --print host-tuple)
-    # These are the flags of `cargo fuzz`, which would build the libraries again for each package.
+    # These are the coverage flags of `cargo fuzz`, which would build the libraries again for each package.
     # With `--target`, build scripts get no flags.
     local flags=(--cfg fuzzing -Cdebug-assertions -Ccodegen-units=1 -Cpasses=sancov-module
         -Cllvm-args=-sanitizer-coverage-{level=4,inline-8bit-counters,pc-table,trace-compares,stack-depth}
