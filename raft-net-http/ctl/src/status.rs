@@ -32,6 +32,13 @@ impl Report {
         Ok(Judged::of(operator)?.report)
     }
 
+    pub(crate) fn is_healthy(&self) -> bool {
+        match self {
+            Report::One(cluster) => cluster.is_healthy,
+            Report::All(overview) => overview.is_healthy,
+        }
+    }
+
     pub(crate) fn summary(&self) -> &str {
         match self {
             Report::One(cluster) => &cluster.summary,

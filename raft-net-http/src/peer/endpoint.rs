@@ -15,6 +15,7 @@ use std::{
 
 use actix_web::{
     HttpRequest, HttpResponse,
+    error::PayloadError,
     http::header::{HeaderName, HeaderValue},
     rt, web,
 };
@@ -56,6 +57,8 @@ enum LinkEnd {
     ShuttingDown,
     #[error("the node has closed the link")]
     Closed,
+    #[error("the connection has ended")]
+    Disconnected,
     #[error(transparent)]
     ConnectionFailed(ProtocolError),
     #[error(transparent)]
@@ -71,6 +74,16 @@ enum LinkEnd {
 }
 
 impl LinkEnd {
+    fn of_error(error: ProtocolError) -> LinkEnd {
+        // To actix-web, a link is the body of a request, which is incomplete when the connection ends.
+        if let ProtocolError::Io(error) = &error
+            && let Some(PayloadError::Incomplete(None)) = error.get_ref().and_then(|it| it.downcast_ref())
+        {
+            return LinkEnd::Disconnected;
+        }
+        LinkEnd::ConnectionFailed(error)
+    }
+
     fn code(&self) -> CloseCode {
         match self {
             LinkEnd::Closed => CloseCode::Normal,
@@ -78,7 +91,7 @@ impl LinkEnd {
             LinkEnd::Replaced(_) | LinkEnd::WrongNode { .. } | LinkEnd::Rejected(_) => CloseCode::Policy,
             LinkEnd::InvalidFrame(_) | LinkEnd::TextMessage => CloseCode::Invalid,
             LinkEnd::ConnectionFailed(ProtocolError::Overflow) => CloseCode::Size,
-            LinkEnd::ConnectionFailed(_) => CloseCode::Protocol,
+            LinkEnd::Disconnected | LinkEnd::ConnectionFailed(_) => CloseCode::Protocol,
         }
     }
 }
@@ -300,7 +313,7 @@ impl Endpoint {
                 Some(Ok(AggregatedMessage::Pong(_))) => {}
                 Some(Ok(AggregatedMessage::Text(_))) => received.end = Some(LinkEnd::TextMessage),
                 Some(Ok(AggregatedMessage::Close(_))) | None => received.end = Some(LinkEnd::Closed),
-                Some(Err(error)) => received.end = Some(LinkEnd::ConnectionFailed(error)),
+                Some(Err(error)) => received.end = Some(LinkEnd::of_error(error)),
             }
             if received.end.is_some() || bytes >= DELIVER_BYTES_MAX {
                 return received;
@@ -395,4 +408,17 @@ async fn close(endpoint: &Endpoint, from: NodeId, session: Session, end: Option<
     description.truncate(description.floor_char_boundary(CLOSE_REASON_BYTES_MAX));
     // An error means that the connection is already closed.
     let _ = session.close(Some(CloseReason { code: end.code(), description: Some(description) })).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_end_of_a_connection_is_told_apart_from_other_errors() {
+        let text = |error| LinkEnd::of_error(ProtocolError::Io(error)).to_string();
+        let ended = text(std::io::Error::other(PayloadError::Incomplete(None)));
+        assert!(ended.starts_with("the connection has ended"), "{ended}");
+        assert!(text(std::io::Error::other("too large")).ends_with("too large"));
+    }
 }

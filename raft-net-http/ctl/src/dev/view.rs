@@ -3,7 +3,7 @@
 
 use std::{
     io::{IsTerminal, Write},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use raft_actor::types::NodeId;
@@ -20,7 +20,25 @@ use crate::{
 /// How long to wait for the state of the cluster.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long the nodes may take to elect a leader, from the first response.
+const STARTUP_MAX: Duration = Duration::from_secs(5);
+
+/// A cluster that starts looks like one that has failed, so its first summaries would give wrong advice.
+#[derive(Default)]
+struct Startup {
+    first_response: Option<Instant>,
+    is_over: bool,
+}
+
+impl Startup {
+    fn summary<'a>(&mut self, summary: &'a str, is_healthy: bool, now: Instant) -> &'a str {
+        self.is_over |= is_healthy || now >= *self.first_response.get_or_insert(now) + STARTUP_MAX;
+        if self.is_over { summary } else { "The cluster is starting." }
+    }
+}
+
 pub(super) struct View {
+    startup: Startup,
     on_terminal: bool,
     operator: Operator,
     /// The last summary that was printed. Used only without a terminal.
@@ -35,7 +53,8 @@ impl View {
     pub(super) fn new(children: &[Child]) -> View {
         let operator = Operator::new(children.iter().map(|child| &child.address), TIMEOUT);
         let on_terminal = std::io::stdout().is_terminal();
-        View { on_terminal, operator, printed: String::new(), has_dashboard: false, drawn: 0 }
+        let startup = Startup::default();
+        View { startup, on_terminal, operator, printed: String::new(), has_dashboard: false, drawn: 0 }
     }
 
     /// Prints a line that stays above the table.
@@ -52,7 +71,9 @@ impl View {
             self.has_dashboard = true;
             self.say(&format!("dashboard: http://{}/raft/", children[0].address));
         }
-        let summary: String = printable_lines(cluster.as_ref().map(Report::summary).unwrap_or_default());
+        let summary =
+            cluster.as_ref().map(|it| self.startup.summary(it.summary(), it.is_healthy(), Instant::now()));
+        let summary: String = printable_lines(summary.unwrap_or_default());
         if !self.on_terminal {
             if !summary.is_empty() && self.printed != summary {
                 write(&format!("{summary}\n"));
@@ -95,4 +116,20 @@ impl View {
 fn write(text: &str) {
     let mut out = std::io::stdout().lock();
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn problems_show_once_the_cluster_was_healthy_or_has_had_time_to_start() {
+        let now = Instant::now();
+        for (is_healthy, later) in [(true, now), (false, now + STARTUP_MAX)] {
+            let mut startup = Startup::default();
+            assert_eq!(startup.summary("no leader", false, now), "The cluster is starting.");
+            assert_eq!(startup.summary("a leader", is_healthy, later), "a leader");
+            assert_eq!(startup.summary("no leader", false, later), "no leader");
+        }
+    }
 }

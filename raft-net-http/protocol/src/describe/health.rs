@@ -117,8 +117,10 @@ impl HealthReport {
         }
         problems.extend(missing_voters(health, evidence));
         problems.extend(comparisons(health));
-        let causes = causes(health).into_iter().filter(|((it, _), _)| *it != Cause::Diverged);
-        problems.extend(causes.map(|(problem, groups)| finding(problem, &groups, health, evidence)));
+        let mut causes =
+            Vec::from_iter(causes(health).into_iter().filter(|((it, _), _)| *it != Cause::Diverged));
+        causes.sort_by_key(|((cause, node), groups)| (*cause, led_group(*node, groups, health).is_none()));
+        problems.extend(causes.iter().map(|(problem, groups)| finding(*problem, groups, health, evidence)));
         problems.extend(successions(health));
         problems.extend(unfit_nodes(health));
         problems.extend(voters_without_priority(health));
@@ -185,6 +187,12 @@ impl Cluster {
     }
 }
 
+/// Returns one of `groups` that the node leads. Followers that can't apply an entry only wait, and their
+/// leader names the remedy.
+fn led_group(node: NodeId, groups: &[GroupId], health: &Health) -> Option<GroupId> {
+    groups.iter().copied().find(|id| health.groups[id].leader == Some(node))
+}
+
 /// Describes the cause that a node has in these groups.
 fn finding(
     (cause, node): (Cause, NodeId),
@@ -230,7 +238,8 @@ fn finding(
     } else {
         Replacement::Plain
     };
-    let detail = status(&groups[0]).and_then(|status| advice::detail(cause, status));
+    let group = led_group(node, groups, health).unwrap_or(groups[0]);
+    let detail = status(&group).and_then(|status| advice::detail(cause, status));
     let detail = detail.map(|detail| format!(": {}", detail.trim_end_matches('.'))).unwrap_or_default();
     // A placeholder is a learner, too, but stands for a node that the cluster needs.
     let is_needless = health.is_only_learner(node) && Placeholder::of(node).is_none();

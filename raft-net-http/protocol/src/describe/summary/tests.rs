@@ -1,10 +1,11 @@
 use raft_actor::{
-    status::PeerState,
-    types::{ClusterId, LogIndex, NodeId, Role, Term},
+    status::{Health, PeerState},
+    types::{ClusterId, GroupId, LogIndex, NodeId, Role, Term},
 };
 
 use crate::{
     cluster::{Cluster, NodeReport},
+    describe::health::HealthReport,
     status::{Members, NodeStatus, PeerProgress},
 };
 
@@ -91,6 +92,35 @@ fn a_voter_with_priority_zero_is_named_if_the_cluster_cannot_lose_a_node() {
         let advises = health.problems.iter().any(|it| it.message.contains("`raftctl member priority 1 1`"));
         assert_eq!((health.is_healthy, advises), (true, is_named), "{voters:?}");
     }
+}
+
+#[test]
+fn the_leader_comes_first_among_nodes_with_the_same_problem() {
+    let mut cluster = cluster(reports(&[1, 2, 3]));
+    let mut evidence = cluster.evidence();
+    for status in evidence.values_mut().flat_map(|node| node.groups.values_mut()) {
+        status.replication_error = Some("panicked".to_owned());
+    }
+    let nodes = cluster.judge(&evidence).problems.into_iter().flat_map(|it| it.nodes);
+    assert_eq!(Vec::from_iter(nodes), [2, 1, 3].map(NodeId));
+}
+
+#[test]
+fn the_leader_of_each_group_gives_its_own_remedy() {
+    let mut evidence = cluster(reports(&[1, 2, 3])).evidence();
+    for (id, node) in &mut evidence {
+        for (group, leader) in [(GroupId(0), NodeId(2)), (GroupId(1), NodeId(3))] {
+            let mut status = node.groups[&GroupId(0)].clone();
+            let (role, error) =
+                if *id == leader { (Role::Leader, "skip it") } else { (Role::Follower, "waits") };
+            (status.role, status.leader) = (role, Some(leader));
+            status.replication_error = Some(error.to_owned());
+            node.groups.insert(group, status);
+        }
+    }
+    let problems = HealthReport::new(Default::default(), &Health::of(&evidence), &evidence).problems;
+    let remedies = problems.iter().filter(|it| it.message.contains("skip it")).map(|it| it.nodes[0]);
+    assert_eq!(Vec::from_iter(remedies), [2, 3].map(NodeId), "{problems:?}");
 }
 
 #[test]
