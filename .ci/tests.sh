@@ -1,16 +1,20 @@
-# The steps that run tests. Together, `tests` and `slow_tests` run all but those of four release steps.
+# The steps that run tests. Together, `tests` and `slow_tests` run all but those of five release steps.
 
 # What the README's command omits.
 slow_targets=(--test slow --test docs --bin template)
 older_upgrades='test(long::upgrade::older_releases::)'
 shrinking='test(long::simulate::)'
 other_languages='test(other_languages::)'
+# Whole procedures with real processes. The tortures and the upgrades from the baseline stay in the full run.
+long='(test(/^long::/) and not test(long::upgrade::)) or test(tutorial::the_queue_of_)
+    or test(/^(scheduled_backups|sharded_backup|placement|store::as_root|dashboard)::/)'
 # Each takes minutes, and a shorter test in the pool covers the same feature in another form of state.
 longest='test(a_sharded_rolling_upgrade_loses_no_write) or test(a_cloned_state_survives_failing_system_calls)
     or test(a_panic_fails_only_its_command_in_a_) or test(scheduled_backups::links::)
     or test(lost_disks_heal_during_a_sharded_rolling_upgrade) or test(each_sharded_node_heals_under_load)
     or test(a_rolling_upgrade_loses_no_write) or test(a_store_survives_crashes_and_a_lost_disk)
     or test(a_plain_state_survives_asymmetric_partitions) or test(three_machines_grow_to_six)'
+in_own_steps="$older_upgrades or $shrinking or $other_languages or $longest"
 
 # Like `cargo test`, but fails if the arguments select no test.
 cargo_test() {
@@ -77,12 +81,20 @@ step_alerts() {
 step_slow_tests() {
     need_program ip iproute2
     need_program strace strace
+    need_program chromedriver chromium chromium-driver
+    need_etcd_clients
+    need_releases "$baseline"
+    with_releases in_pool "not ($long or $in_own_steps)"
+}
+
+step_long_tests() {
+    need_program ip iproute2
+    need_program strace strace
     need_program haproxy haproxy
     need_program chromedriver chromium chromium-driver
     need_etcd_clients
     need_rclone
-    need_releases "$baseline"
-    with_releases in_pool "not ($older_upgrades or $shrinking or $other_languages or $longest)"
+    in_pool "($long) and not ($in_own_steps)"
 }
 
 step_longest_tests() {
