@@ -430,13 +430,13 @@ fn upgrade_the_service(old: Release) {
 }
 
 #[test]
-#[ignore = "needs earlier releases; run `.ci/run slow_tests`"]
+#[ignore = "needs earlier releases; run `.ci/run longest_tests`"]
 fn a_rolling_upgrade_loses_no_write_and_applies_none_twice() {
     upgrade_the_store(BASELINE);
 }
 
 #[test]
-#[ignore = "needs earlier releases; run `.ci/run slow_tests`"]
+#[ignore = "needs earlier releases; run `.ci/run longest_tests`"]
 fn a_sharded_rolling_upgrade_loses_no_write_and_applies_none_twice() {
     upgrade_the_shards(&mut Upgrade::start(BASELINE, Application::ShardedStore), Upgrade::run);
 }
@@ -454,7 +454,7 @@ fn lost_disks_heal_during_a_rolling_upgrade() {
 }
 
 #[test]
-#[ignore = "needs earlier releases; run `.ci/run slow_tests`"]
+#[ignore = "needs earlier releases; run `.ci/run longest_tests`"]
 fn lost_disks_heal_during_a_sharded_rolling_upgrade() {
     upgrade_the_shards(
         &mut Upgrade::start(BASELINE, Application::ShardedStore),
