@@ -7,7 +7,8 @@ shrinking='test(long::simulate::)'
 other_languages='test(other_languages::)'
 # Whole procedures and slow seeds. None of them needs an earlier release.
 long='(test(/^long::/) and not test(long::upgrade::)) or test(tutorial::the_queue_of_)
-    or test(/^(scheduled_backups|sharded_backup|placement|store::as_root|store::mixed|dashboard)::/)'
+    or test(/^(scheduled_backups|sharded_backup|placement|dashboard|large_results)::/)
+    or test(/^store::(as_root|damage|guide|mixed)::/)'
 # Each takes minutes, and a shorter test in another step covers the same feature in another form of state.
 longest='test(a_sharded_rolling_upgrade_loses_no_write) or test(a_cloned_state_survives_failing_system_calls)
     or test(a_panic_fails_only_its_command_in_a_) or test(scheduled_backups::links::)
