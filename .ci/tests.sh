@@ -5,10 +5,9 @@ slow_targets=(--test slow --test docs --bin template)
 older_upgrades='test(long::upgrade::older_releases::)'
 shrinking='test(long::simulate::)'
 other_languages='test(other_languages::)'
-# Whole procedures and slow seeds. None of them needs an earlier release.
-long='(test(/^long::/) and not test(long::upgrade::)) or test(tutorial::the_queue_of_)
-    or test(/^(scheduled_backups|sharded_backup|placement|dashboard|large_results)::/)
-    or test(/^store::(as_root|damage|guide|mixed)::/)'
+# What fits into the 30 minutes of a full run. `long_tests` runs the rest, without earlier releases.
+in_full_run='not binary(slow) or package(raft-torture) or package(raft-net-http)
+    or test(/^(stored_data|first_release|interface|long::upgrade)::/)'
 # Each takes minutes, and a shorter test in another step covers the same feature in another form of state.
 longest='test(a_sharded_rolling_upgrade_loses_no_write) or test(a_cloned_state_survives_failing_system_calls)
     or test(a_panic_fails_only_its_command_in_a_) or test(scheduled_backups::links::)
@@ -82,10 +81,8 @@ step_alerts() {
 step_slow_tests() {
     need_program ip iproute2
     need_program strace strace
-    need_program chromedriver chromium chromium-driver
-    need_etcd_clients
     need_releases "$baseline"
-    with_releases in_pool "not ($long or $in_own_steps)"
+    with_releases in_pool "($in_full_run) and not ($in_own_steps)"
 }
 
 step_long_tests() {
@@ -95,7 +92,7 @@ step_long_tests() {
     need_program chromedriver chromium chromium-driver
     need_etcd_clients
     need_rclone
-    in_pool "($long) and not ($in_own_steps)"
+    in_pool "not ($in_full_run or $in_own_steps)"
 }
 
 step_longest_tests() {
