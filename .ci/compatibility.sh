@@ -5,7 +5,7 @@ declare -A releases=(
     [0.1.2]=5a2a2d022a65340201613877d249fc09263c299b
     [0.1.3]=0def10151cd8d597a4bdaffa8338e5c9e677ff83
 )
-# Every run compares with the baseline. Only the step `older_releases` builds the others.
+# Every full run upgrades from the baseline. Only the step `older_releases` builds the others.
 baseline=0.1.3
 older_releases=(0.1.1 0.1.2)
 # The programs of each release that the upgrade tests run. `counter` is the README's `Service`.

@@ -5,7 +5,7 @@ slow_targets=(--test slow --test docs --bin template)
 older_upgrades='test(long::upgrade::older_releases::)'
 shrinking='test(long::simulate::)'
 other_languages='test(other_languages::)'
-# What fits into the 30 minutes of a full run. `long_tests` runs the rest, without earlier releases.
+# Apart from `in_own_steps`, a full run has these tests. `long_tests` has the others, and no `RELEASES`.
 in_full_run='not binary(slow) or package(raft-torture) or package(raft-net-http)
     or test(/^(stored_data|first_release|interface|long::upgrade)::/)'
 # Each takes minutes, and a shorter test in another step covers the same feature in another form of state.
