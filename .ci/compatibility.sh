@@ -14,7 +14,7 @@ declare -A released_programs=([0.1.1]="example-app raftctl" [0.1.2]="example-app
 libraries=(raft-actor raft-actor-testkit raft-storage-file raft-net-http raft-actor-client raft-actor-admin
     raftctl raft-actor-protocol raft-service)
 declare -A released_library_count=([0.1.1]=7 [0.1.2]=9 [0.1.3]=9)
-# The cache has a directory for each release in here. The format of rustdoc's JSON depends on the toolchain.
+# The cached programs and APIs of the releases. The format of rustdoc's JSON depends on the toolchain.
 released=$cache/releases-rust-$(rustc --version | cut -d' ' -f2)
 
 # describe_api CARGO OPTIONS...: writes the API of all libraries to `doc/*.json` in the target directory.
@@ -38,29 +38,39 @@ forwards() {
     grep -q "^raft_actor_protocol .*$3" "$scratch/enabled" || fail "$1/$2 must enable raft-actor-protocol/$3"
 }
 
-# build_release VERSION: stores the source, the programs and the API of a release.
-build_release() {
-    local commit=${releases[$1]} release=$released/$1 program
-    local manifest=$release/source/Cargo.toml
+# unpack_release VERSION DIRECTORY
+unpack_release() {
+    local commit=${releases[$1]}
     git cat-file -e "$commit" || fail "the clone lacks $commit; run git fetch --unshallow"
-    mkdir "$release/source" "$release/api"
+    mkdir "$2"
     # The releases share a target directory and a version number, so only new mtimes make cargo rebuild.
-    git archive "$commit" | tar -x -m -C "$release/source"
-    cargo_once build --quiet --locked --workspace --manifest-path "$manifest" \
+    git archive "$commit" | tar -x -m -C "$2"
+}
+
+# build_release VERSION: stores the programs of a release.
+build_release() {
+    local release=$released/$1 program
+    unpack_release "$1" "$release/source"
+    cargo_once build --quiet --locked --workspace --manifest-path "$release/source/Cargo.toml" \
         $(printf -- '--bin %s ' ${released_programs[$1]})
     for program in ${released_programs[$1]}; do
         cp "$scratch/target/debug/$program" "$release"
     done
     # The name of the link selects one of the book's programs.
     [ ! -e "$release/programs" ] || ln -s programs "$release/counter"
+}
+
+# describe_release VERSION: stores the source and the API of a release.
+describe_release() {
+    local api=$released/$1-api
+    unpack_release "$1" "$api/source"
     rm -rf "$scratch/target/doc"
-    describe_api cargo_once --lib --manifest-path "$manifest"
-    cp "$scratch"/target/doc/raft*.json "$release/api"
+    describe_api cargo_once --lib --manifest-path "$api/source/Cargo.toml"
+    cp "$scratch"/target/doc/raft*.json "$api"
 }
 
 # need_releases VERSIONS...
 need_releases() {
-    mkdir -p "$released"
     local version
     for version in "$@"; do
         cached "$released/$version" build_release "$version"
@@ -88,10 +98,11 @@ collect_api() {
 
 # compare_with VERSION: fails if the release offers something that is gone.
 compare_with() {
-    local old=$scratch/api-$1 file broken=
-    collect_api "$released/$1/api" "$old"
+    local api=$released/$1-api old=$scratch/api-$1 file broken=
+    cached "$api" describe_release "$1"
+    collect_api "$api" "$old"
     [ "$(ls "$old" | wc -l)" -eq "${released_library_count[$1]}" ] || fail "the API of $1 lacks a library"
-    { list_features "$released/$1/source/Cargo.toml"; list_root_names "$old"; } >"$old/offered"
+    { list_features "$api/source/Cargo.toml"; list_root_names "$old"; } >"$old/offered"
     ! grep -vxFf "$scratch/api/offered" "$old/offered" || broken=" the features or names above"
     for file in "$old"/*.json; do
         echo "    ${file##*/} of $1"
@@ -104,7 +115,6 @@ compare_with() {
 
 # compare_apis VERSIONS...
 compare_apis() {
-    need_releases "$@"
     need_semver_checks
     need_program jq jq
     # cargo would not run rustdoc if its HTML were up to date.
@@ -135,5 +145,6 @@ step_semver() {
 step_older_releases() {
     compare_apis "${older_releases[@]}"
     need_program ip iproute2
+    need_releases "${older_releases[@]}"
     with_releases in_pool "$older_upgrades"
 }

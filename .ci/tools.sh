@@ -7,7 +7,7 @@ node_packages=(openapi-typescript@7.13.0 typescript@5.9.3)
 
 # cached DIRECTORY COMMAND...: fills the directory with the command, unless an earlier run has completed it.
 cached() {
-    mkdir -p "$cache"
+    mkdir -p "${1%/*}"
     {
         flock 9
         [ ! -e "$1/complete" ] || return 0
