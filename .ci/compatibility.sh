@@ -15,7 +15,8 @@ libraries=(raft-actor raft-actor-testkit raft-storage-file raft-net-http raft-ac
     raftctl raft-actor-protocol raft-service)
 declare -A released_library_count=([0.1.1]=7 [0.1.2]=9 [0.1.3]=9)
 # The cached programs and APIs of the releases. The format of rustdoc's JSON depends on the toolchain.
-released=$cache/releases-rust-$(rustc --version | cut -d' ' -f2)
+# Older checkouts share the cache, so a new layout needs a new name.
+released=$cache/releases-v2-rust-$(rustc --version | cut -d' ' -f2)
 
 # describe_api CARGO OPTIONS...: writes the API of all libraries to `doc/*.json` in the target directory.
 # cargo-semver-checks can do this itself, but builds the dependencies again for each library.

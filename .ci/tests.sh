@@ -5,7 +5,8 @@ slow_targets=(--test slow --test docs --bin template)
 older_upgrades='test(long::upgrade::older_releases::)'
 shrinking='test(long::simulate::)'
 other_languages='test(other_languages::)'
-# Apart from `in_own_steps`, a full run has these tests. `long_tests` has the others, and no `RELEASES`.
+# A full run selects these tests, and `long_tests` selects the rest. Both omit `in_own_steps`.
+# `long_tests` does not set `RELEASES`, so it cannot run upgrade tests.
 in_full_run='not binary(slow) or package(raft-torture) or package(raft-net-http)
     or test(/^(stored_data|first_release|interface|long::upgrade)::/)'
 # Each takes minutes, and a shorter test in another step covers the same feature in another form of state.
