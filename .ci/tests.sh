@@ -6,7 +6,7 @@ older_upgrades='test(long::upgrade::older_releases::)'
 shrinking='test(long::simulate::)'
 other_languages='test(other_languages::)'
 # A full run selects these tests, and `long_tests` selects the rest. Both omit `in_own_steps`.
-# `long_tests` does not set `RELEASES`, so it cannot run upgrade tests.
+# `long_tests` does not set `RELEASES`, so it cannot run tests that need the programs of an earlier release.
 in_full_run='not binary(slow) or package(raft-torture) or package(raft-net-http)
     or test(/^(stored_data|first_release|interface|long::upgrade)::/)'
 # Each takes minutes, and a shorter test in another step covers the same feature in another form of state.
