@@ -27,8 +27,6 @@ ROUNDS = 3
 def libraries() -> list[str]:
     """Builds the libraries with the features of the tests, and returns the options with which rustc finds them."""
     command = ["cargo", "build", "--quiet", "--workspace", "--example", BASELINE, "--message-format=json"]
-    # The counts depend on the optimization of the libraries, and the limits are for none.
-    command += ["--config", "profile.dev.package.raft-actor.opt-level = 0"]
     messages = map(json.loads, subprocess.check_output(command, cwd=ROOT, text=True).splitlines())
     # A build script has its own serde, with fewer features.
     built = sorted((it for it in messages if "filenames" in it), key=lambda it: len(it["features"]))

@@ -37,7 +37,7 @@ step_lints() {
 
 # Clippy finds neither errors in the instances of generic code, nor those of the linker.
 step_examples() {
-    cargo build --quiet --workspace --locked --examples
+    cargo build --quiet --workspace --locked --profile test --examples
 }
 
 step_features() {

@@ -26,7 +26,8 @@ for package in packages:
 for name, entry in workspace["dependencies"].items():
     entry = {"version": entry} if isinstance(entry, str) else entry
     versions = locked.get(entry.get("package", name), set())
-    if versions != {entry.get("version", "").removeprefix("~")}:
+    # This also refuses `~`, `=` and `<`, which would keep users from newer versions.
+    if versions != {entry.get("version")}:
         tested = ", ".join(sorted(versions)) or "no version of it"
         errors.append(f"Cargo.toml requires {name} {entry.get('version')}, but Cargo.lock uses {tested}")
 

@@ -1,5 +1,7 @@
 //! An HTTP server with TLS. The one of actix-web would also offer HTTP/2, which links can't use.
 
+mod app_config;
+
 use std::{cell::Cell, io, net::TcpListener, rc::Rc, sync::Arc, time::Duration};
 
 use actix_http::HttpService;
@@ -7,7 +9,7 @@ use actix_service::{IntoServiceFactory, ServiceFactoryExt, map_config};
 use actix_web::{
     App, Error,
     body::MessageBody,
-    dev::{AppConfig, Extensions, Server, ServiceFactory, ServiceRequest, ServiceResponse, fn_service},
+    dev::{Extensions, Server, ServiceFactory, ServiceRequest, ServiceResponse, fn_service},
     rt::net::TcpStream,
 };
 use tokio_rustls::server::TlsStream;
@@ -84,14 +86,14 @@ impl Tls {
             let handed: Rc<Cell<Option<Ticket>>> = Rc::default();
             let (admission, received) = (admission.clone(), handed.clone());
             let app = app().into_factory().map_err(|error: Error| error.error_response());
-            // This is the only constructor with which handlers see the scheme `https`.
-            let config = move |()| AppConfig::__priv_test_new(true, address.to_string(), address);
+            let config = move |()| app_config::for_https(address);
             let stopping = stopping.clone();
             let stop_requested = move || {
                 let stopping = stopping.clone();
                 async move { stopping.notified().await }
             };
             let http = HttpService::build()
+                // actix-http hides this method, but has no other way to close idle connections at a stop.
                 .graceful_shutdown_signal(stop_requested.clone())
                 .keep_alive(timeouts.idle)
                 .local_addr(address)

@@ -5,7 +5,7 @@ use std::path::Path;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig};
 
-use crate::certificates::{Certificates, ClientCertificates, CredentialError, at};
+use crate::certificates::{ClientCertificates, CredentialError, at};
 
 /// Returns the configuration of a client with the certificates in this folder.
 pub(super) fn config(folder: &Path) -> Result<TlsConfig, CredentialError> {
@@ -24,7 +24,6 @@ pub(super) fn config(folder: &Path) -> Result<TlsConfig, CredentialError> {
     Ok(TlsConfig::builder()
         .root_certs(RootCerts::new_with_certs(&convert(&authorities)))
         .client_cert(own)
-        .unversioned_rustls_crypto_provider(Certificates::provider())
         .build())
 }
 

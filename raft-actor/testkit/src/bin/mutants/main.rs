@@ -29,8 +29,8 @@ Options:
   --help     Print this help";
 
 /// Optimization would take longer than it saves in these few tests.
-const UNOPTIMIZED: &str = "--config profile.dev.package.raft-actor.opt-level=0 \
-    --config profile.dev.package.raft-actor-testkit.opt-level=0";
+const UNOPTIMIZED: &str = "--config profile.test.package.raft-actor.opt-level=0 \
+    --config profile.test.package.raft-actor-testkit.opt-level=0";
 
 fn main() -> ExitCode {
     match run(std::env::args().skip(1)) {
