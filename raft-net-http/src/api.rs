@@ -48,6 +48,7 @@ use self::{
 #[doc(hidden)]
 pub use self::{
     check::CommandCheck,
+    format::from_json_within,
     key::{KeyHeader, fingerprint, submit_keyed, submit_keyed_to_shard},
     whole_floats::WholeFloats,
 };
@@ -290,7 +291,7 @@ async fn open_session<S: BatchStateMachine>(
     body: Body,
 ) -> Answer {
     let (format, node) = (check(&request, shared.cluster_id, shared.node_id)?, shared.select(&request)?);
-    let open = limits_max.open_command(open_request(format, body)?).map_err(invalid)?;
+    let open = limits_max.open_command(open_request(format, &request, body)?).map_err(invalid)?;
     // Unlike `Node::write`, the connection keeps new sessions from evicting each other.
     session_answer(format, shared.cluster_id, Connection::<S>::write(&*node, open).await)
 }
@@ -355,8 +356,8 @@ fn session_answer<O>(
     opened_answer(format, OpenedSession { session, is_resumed, cluster_id })
 }
 
-fn open_request(format: Format, body: Body) -> Result<OpenSession, Failure> {
-    format.decode(body)
+fn open_request(format: Format, request: &HttpRequest, body: Body) -> Result<OpenSession, Failure> {
+    format.decode(request, body)
 }
 
 fn opened_answer(format: Format, opened: OpenedSession) -> Answer {

@@ -10,8 +10,9 @@ mod pipe;
 use std::{process::ExitCode, sync::Arc};
 
 use actix_web::web;
-use axum::{Router, extract::DefaultBodyLimit};
+use axum::{Extension, Router, extract::DefaultBodyLimit};
 use raft_actor::{BatchStateMachine, Sharded};
+use raft_net_http::guard::BodyBytesMax;
 use tokio::runtime::Handle;
 
 use crate::{server_parts::Routes, service::Service, sharded::ShardedService};
@@ -42,8 +43,9 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
 
 /// Returns routes that pass every other request to `router`, on the current tokio runtime.
 fn fallback(router: Router, body_bytes_max: usize) -> Routes {
+    let limits = (DefaultBodyLimit::max(body_bytes_max), Extension(BodyBytesMax(body_bytes_max)));
     // Without `with_state`, the router would build the service of a handler for each request.
-    let router: Router = router.layer(DefaultBodyLimit::max(body_bytes_max)).with_state(());
+    let router: Router = router.layer(limits).with_state(());
     let runtime = Handle::current();
     let forward = move |request, payload| bridge::forward(router.clone(), runtime.clone(), request, payload);
     Arc::new(move |app| {

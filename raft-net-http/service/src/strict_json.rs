@@ -3,7 +3,7 @@
 use std::pin::Pin;
 
 use actix_web::{FromRequest, HttpRequest, dev::Payload, web::Bytes};
-use raft_net_http::api::from_json;
+use raft_net_http::api::from_json_within;
 use serde::{Serialize, de::DeserializeOwned};
 
 /// An extractor for actix-web and for axum that refuses a JSON body with an unknown field.
@@ -18,7 +18,7 @@ impl<T: Serialize + DeserializeOwned + 'static> FromRequest for StrictJson<T> {
     type Future = Pin<Box<dyn Future<Output = Result<StrictJson<T>, actix_web::Error>>>>;
 
     fn from_request(request: &HttpRequest, payload: &mut Payload) -> Self::Future {
-        let body = Bytes::from_request(request, payload);
-        Box::pin(async move { Ok(StrictJson(from_json(&body.await?)?)) })
+        let (body, setting) = (Bytes::from_request(request, payload), request.app_data().copied());
+        Box::pin(async move { Ok(StrictJson(from_json_within(setting, &body.await?)?)) })
     }
 }

@@ -92,6 +92,18 @@ async fn a_route_of_the_application_can_refuse_unknown_fields() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_memory_of_strict_json_follows_body_bytes_max() {
+    let body = format!(r#"{{"type":"Add","key":"a","amount":1,"rows":[{}0]}}"#, "{},".repeat(250_000));
+    for framework in FRAMEWORKS {
+        for (limit, cause) in [("2MiB", "raise `body_bytes_max`"), ("4MiB", "is unknown")] {
+            let node = Single::serving(framework, &[("body_bytes_max", limit)]).await;
+            let response = node.send("POST /strict", &[JSON], &body);
+            assert!(response.body.contains(cause), "{framework:?}: {response:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn large_bodies_and_other_origins_are_rejected() {
     for framework in FRAMEWORKS {
         let node = Single::serving(framework, &[("body_bytes_max", "100")]).await;

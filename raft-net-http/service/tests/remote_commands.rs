@@ -38,7 +38,7 @@ enum Command {
     All(Vec<Command>),
     Units(Vec<()>),
     Pages(Vec<Option<[[u64; 32]; 32]>>),
-    Maps(Vec<BTreeMap<u8, [u64; 32]>>),
+    Maps(Vec<BTreeMap<u8, [u128; 32]>>),
     Document(Value),
     Chain(Link),
     Points(Vec<Point>),
@@ -48,12 +48,35 @@ enum Command {
         name: u8,
         pages: Vec<Option<[[u64; 32]; 32]>>,
     },
+    Boxes(Vec<Option<Box<Page>>>),
+    Contacts(Vec<Contact>),
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Page {
+    rows: Option<[[u64; 32]; 32]>,
+}
+
+macro_rules! contact {
+    ($($field:ident)*) => {
+        #[derive(Clone, Serialize, Deserialize)]
+        struct Contact {
+            $($field: Option<String>,)*
+        }
+    };
+}
+
+contact! {
+    name first_name last_name nickname title company department email second_email phone mobile fax street city
+    region postal_code country website birthday language time_zone manager assistant source owner status notes
+    created_at updated_at external_id
 }
 
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(tag = "type")]
 enum Tagged {
     Rows { rows: Vec<BTreeMap<u8, u8>> },
+    Track { points: Vec<Point> },
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -296,14 +319,15 @@ async fn a_request_that_would_exhaust_the_stack_or_the_memory_is_refused() {
         (PACK, pack(&[b"\x81\xa5Chain\x01"]), depth),
         (POSTCARD, [&[7][..], &[1; 100_000], &[0]].concat(), depth),
         (POSTCARD, [&[3][..], &[0xff; 9], &[1]].concat(), memory),
-        // A million elements in four bytes.
-        (POSTCARD, vec![3, 0x80, 0x80, 0x40], memory),
+        // Two million elements in four bytes.
+        (POSTCARD, vec![3, 0x80, 0x80, 0x7f], memory),
         (POSTCARD, [&[4, 0xff, 0x7f][..], &[0; 0x3fff]].concat(), memory),
         (PACK, pack(&[b"\x81\xa5Pages\xdc\x40\x00", &[0xc0; 0x4000]]), memory),
-        (JSON, list("Pages", "null", 10_000), memory),
+        (JSON, list("Pages", "null", 20_000), memory),
+        (JSON, list("Boxes", "{}", 20_000), memory),
         (
             JSON,
-            format!(r#"{{"Tagged":{{"type":"Rows","rows":[{}{{}}]}}}}"#, "{},".repeat(200_000)).into(),
+            format!(r#"{{"Tagged":{{"type":"Rows","rows":[{}{{}}]}}}}"#, "{},".repeat(400_000)).into(),
             memory,
         ),
         (JSON, list("Maps", &format!(r#"{{"0":{:?}}}"#, [0; 32]).replace(' ', ""), 28_000), memory),
@@ -333,12 +357,12 @@ async fn a_request_that_would_exhaust_the_stack_or_the_memory_is_refused() {
 async fn the_items_of_a_batch_share_the_memory_but_a_refused_one_spares_the_others() {
     let server = Server::start(false, &[]).await;
     let line = |command: Vec<u8>| [br#"{"body":"#, &command[..], b"}\n"].concat();
-    let response = server.write(LINES, line(list("Pages", "null", 3000)).repeat(3));
+    let response = server.write(LINES, line(list("Pages", "null", 6000)).repeat(3));
     assert_eq!((response.matches("too_large").count(), server.count()), (1, 2), "{response}");
-    server.write(LINES, [line(list("Pages", "null", 10_000)), line(list("Pages", "null", 100))].concat());
+    server.write(LINES, [line(list("Pages", "null", 20_000)), line(list("Pages", "null", 100))].concat());
     assert_eq!(server.count(), 3);
     // The search for unknown fields decodes this command twice.
-    let renamed = format!(r#"{{"Renamed":{{"old":1,"pages":[{}null]}}}}"#, "null,".repeat(3000));
+    let renamed = format!(r#"{{"Renamed":{{"old":1,"pages":[{}null]}}}}"#, "null,".repeat(6000));
     server.write(LINES, line(renamed.into()).repeat(3));
     assert_eq!(server.count(), 5);
 }
@@ -355,4 +379,42 @@ async fn large_and_deep_requests_of_ordinary_shapes_are_within_the_limits() {
     }
     server.write(JSON, r#"{"Document":{"a":{"x":1},"a":{"y":2}}}"#);
     assert_eq!(server.count(), 5);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bulk_uploads_that_fill_the_default_body_are_within_the_limits() {
+    let server = Server::start(false, &[("request_timeout_ms", "60000")]).await;
+    let rows = |row: &str| vec![row; 2_090_000 / (row.len() + 1)].join(",");
+    for command in [
+        format!(r#"{{"Tagged":{{"type":"Track","points":[{}]}}}}"#, rows(r#"{"x": 100} "#)),
+        format!(r#"{{"Document":[{}]}}"#, rows(r#"{"x":1,"y":2}"#)),
+    ] {
+        let response = server.write(JSON, command);
+        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    }
+    // With all their fields, these rows exceed `command_bytes_max`, so a handler would split them.
+    let contacts = format!(r#"{{"Contacts":[{}]}}"#, rows(r#"{"name":"Ada Lovelace"}"#));
+    let response = server.send("/public", &[], JSON, contacts.as_bytes());
+    assert!(response.ends_with("accepted"), "{response}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_memory_of_a_request_follows_body_bytes_max() {
+    // A page needs 8 KiB.
+    let cases =
+        [("100kB", 8000, true), ("1MiB", 9000, false), ("3MiB", 17_000, true), ("3MiB", 25_000, false)];
+    for ((limit, pages, fits), is_sharded) in cases.into_iter().flat_map(|it| [(it, false), (it, true)]) {
+        let server =
+            Server::start(is_sharded, &[("body_bytes_max", limit), ("request_timeout_ms", "60000")]).await;
+        let command = list("Pages", "null", pages);
+        let other =
+            server.send(if is_sharded { "/raft/v1/shards/find" } else { "/public" }, &[], JSON, &command);
+        let [alone, batch] =
+            alone_and_in_a_batch(JSON, &command).map(|(kind, body)| server.write(kind, body));
+        for response in [other, alone, batch] {
+            let is_refused = response.contains("memory; split it, or raise `body_bytes_max`");
+            assert_eq!(is_refused, !fits, "{limit}, {pages}: {response}");
+        }
+        assert_eq!(server.count(), if fits { 2 } else { 0 });
+    }
 }

@@ -98,7 +98,7 @@ pub(super) async fn serve(
         return Err(invalid(format!("a batch can't have the header {name}; set it in each item")).into());
     }
     let body = complete(body)?;
-    let (budget, key) = (Budget::for_body(body.len()), KeyHeader::of(&request));
+    let (budget, key) = (Budget::of(&request, body.len()), KeyHeader::of(&request));
     let start = |(index, item): (usize, Item)| {
         let request = request.clone();
         let call = |head| Call {

@@ -6,28 +6,41 @@ mod metered;
 
 use std::{cell::Cell, rc::Rc};
 
+use actix_web::HttpRequest;
 use raft_actor_protocol::{ApiError, error::ErrorKind};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 
 use self::metered::Metered;
 use super::Failure;
+use crate::server::guard::BodyBytesMax;
 
-/// The memory that the values of a request may need.
-const BYTES_MAX: usize = 64 << 20;
+/// The values of a request may need this multiple of `body_bytes_max`. A list of small objects, such as
+/// `{"x":1,"y":2}`, grows almost as much in a `serde_json::Value`.
+const GROWTH_MAX: usize = 64;
 
-/// A larger `body_bytes_max` raises the limit to this multiple of the body.
-const GROWTH_MAX: usize = 32;
+/// A small `body_bytes_max` does not lower the budget below this.
+const BYTES_MIN: usize = 64 << 20;
 
 /// Deeper values could overflow the stack of a thread.
 const DEPTH_MAX: usize = 256;
 
 /// The memory that a request has left. The items of a batch share it.
 #[derive(Clone)]
-pub(super) struct Budget(Rc<Cell<usize>>);
+pub(super) struct Budget {
+    left: Rc<Cell<usize>>,
+    follows_setting: bool,
+}
 
 impl Budget {
-    pub(super) fn for_body(bytes: usize) -> Budget {
-        Budget(Rc::new(Cell::new(BYTES_MAX.max(bytes.saturating_mul(GROWTH_MAX)))))
+    pub(super) fn of(request: &HttpRequest, body_bytes: usize) -> Budget {
+        Budget::new(request.app_data().copied(), body_bytes)
+    }
+
+    pub(super) fn new(setting: Option<BodyBytesMax>, body_bytes: usize) -> Budget {
+        // An application can give a route a higher limit for bodies, which only the body reveals.
+        let largest_body = setting.unwrap_or(BodyBytesMax::DEFAULT).0.max(body_bytes);
+        let bytes = largest_body.saturating_mul(GROWTH_MAX).max(BYTES_MIN);
+        Budget { left: Rc::new(Cell::new(bytes)), follows_setting: setting.is_some() }
     }
 
     /// Runs `decode`, which decodes a [`Limited`] value once or several times.
@@ -39,7 +52,7 @@ impl Budget {
 
     fn begin(&self) {
         METER.with(|meter| {
-            meter.limit.set(self.0.get());
+            meter.limit.set(self.left.get());
             meter.spent.set(0);
             meter.spent_max.set(0);
             meter.excess.set(None);
@@ -48,11 +61,12 @@ impl Budget {
 
     fn end(&self) -> Result<(), Failure> {
         let (left, (spent, excess)) = (
-            self.0.get(),
+            self.left.get(),
             METER.with(|meter| (meter.spent.get().max(meter.spent_max.get()), meter.excess.get())),
         );
         // A refused item leaves half to the others. So it does not fail them, and the work stays limited.
-        self.0.set(left - spent.min(if excess.is_some() { left / 2 } else { left }));
+        self.left.set(left - spent.min(if excess.is_some() { left / 2 } else { left }));
+        let remedy = if self.follows_setting { ", or raise `body_bytes_max` on every node" } else { "" };
         let error = match excess {
             None => return Ok(()),
             Some(Excess::Depth) => ApiError::new(
@@ -61,7 +75,7 @@ impl Budget {
             ),
             Some(Excess::Memory) => ApiError::new(
                 ErrorKind::TooLarge,
-                format!("the values of the request need more than {left} bytes of memory; split it"),
+                format!("the values of the request need more than {left} bytes of memory; split it{remedy}"),
             ),
         };
         Err(error.into())
@@ -104,6 +118,8 @@ struct Meter {
     spent: Cell<usize>,
     /// The most that an earlier pass has spent.
     spent_max: Cell<usize>,
+    /// The size of the current item. Its collection or its struct has paid for it.
+    item_bytes: Cell<usize>,
     /// By [`Level`].
     depths: [Cell<usize>; 2],
     /// postcard drops the text of an error, and a type can ignore one.
@@ -117,6 +133,7 @@ thread_local! {
             limit: Cell::new(0),
             spent: Cell::new(0),
             spent_max: Cell::new(0),
+            item_bytes: Cell::new(0),
             depths: [const { Cell::new(0) }; 2],
             excess: Cell::new(None),
         }
@@ -127,6 +144,7 @@ thread_local! {
 fn restart() {
     METER.with(|meter| {
         meter.spent_max.update(|most| most.max(meter.spent.take()));
+        meter.item_bytes.set(0);
         meter.depths.iter().for_each(|depth| depth.set(0));
     });
 }

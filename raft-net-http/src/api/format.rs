@@ -20,7 +20,7 @@ use super::{
     budget::{Budget, Limited},
     invalid, json_fields,
 };
-use crate::common::media::JSON_LINES;
+use crate::{common::media::JSON_LINES, server::guard::BodyBytesMax};
 
 #[derive(Clone, Copy)]
 pub(super) enum Format {
@@ -60,9 +60,13 @@ impl Format {
         })
     }
 
-    pub(super) fn decode<T: Serialize + DeserializeOwned>(self, body: Body) -> Result<T, Failure> {
+    pub(super) fn decode<T: Serialize + DeserializeOwned>(
+        self,
+        request: &HttpRequest,
+        body: Body,
+    ) -> Result<T, Failure> {
         let body = complete(body)?;
-        Budget::for_body(body.len()).spend_on(|| self.read(&body))
+        Budget::of(request, body.len()).spend_on(|| self.read(&body))
     }
 
     fn read<T: Serialize + DeserializeOwned>(self, body: &[u8]) -> Result<T, Failure> {
@@ -109,9 +113,18 @@ impl Format {
 /// # Errors
 ///
 /// The body is not a `T`, or has a field that `T` would ignore and whose value is not null. Or its values
-/// would need more than 64 MiB of memory, and more than 32 times its size.
+/// would need more than 128 MiB of memory, and more than 64 times its size.
 pub fn from_json<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
-    Budget::for_body(body.len()).spend_on(|| strict_json(body))
+    from_json_within(None, body)
+}
+
+/// Does the same as [`from_json`], with the memory budget of a server. This function is public only for
+/// `raft-service`.
+pub fn from_json_within<T: Serialize + DeserializeOwned>(
+    setting: Option<BodyBytesMax>,
+    body: &[u8],
+) -> Result<T, Failure> {
+    Budget::new(setting, body.len()).spend_on(|| strict_json(body))
 }
 
 fn strict_json<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {

@@ -61,8 +61,8 @@ fn find_ignored(
     if body.trim_ascii() == again {
         return None;
     }
-    let input: Outline<'_> = serde_json::from_slice(body).ok()?;
-    let again: Outline<'_> = serde_json::from_slice(again).ok()?;
+    let input = Outline::of(body)?;
+    let (again, size) = input.overlap(again)?;
     let others_max: usize = (ALIKE_BYTES / body.len()).clamp(ALIKE_MAX, 4 * CANDIDATES_MAX);
     let mut candidates: Candidates<'_> = Candidates { others_max, ..Candidates::default() };
     candidates.find(&input, &again, None);
@@ -72,10 +72,7 @@ fn find_ignored(
         let changed: Vec<u8> = [&body[..start], NONSENSE, &body[end..]].concat();
         let result = String::from_utf8(catch_unwind(|| round_trip(&changed)).ok()?.ok()?).ok()?;
         // A random default can change the result, but does not shrink it.
-        Some(
-            !result.contains(TRACE)
-                && serde_json::from_str::<Outline<'_>>(&result).ok()?.size() >= again.size(),
-        )
+        Some(!result.contains(TRACE) && Outline::Null.overlap(result.as_bytes())?.1 >= size)
     };
     let trials_max = ALIKE_MAX.max(TRIAL_BYTES_MAX / body.len());
     let best = candidates.found.map(|by_rank| by_rank.into_values().flatten().take(2 * CANDIDATES_MAX));

@@ -137,7 +137,7 @@ async fn serve(
             return Box::pin(batch::serve(operation, limits, format, request, body)).await;
         }
     };
-    let budget = Budget::for_body(body.as_ref().map_or(0, web::Bytes::len));
+    let budget = Budget::of(&request, body.as_ref().map_or(0, web::Bytes::len));
     let key = KeyHeader::of(&request);
     Ok(operation(Call { request, format, item: None, budget, key }, body).await?.into_response(format))
 }

@@ -169,7 +169,7 @@ async fn open_session<S: Sharded>(
     body: Body,
 ) -> Answer {
     let (format, shard) = shared.check(&request)?;
-    let (shard, open) = (shard.ok_or_else(ApiError::shard_required)?, open_request(format, body)?);
+    let (shard, open) = (shard.ok_or_else(ApiError::shard_required)?, open_request(format, &request, body)?);
     let open = limits_max.per_shard(shared.node.shard_count().await?).open_command(open).map_err(invalid)?;
     session_answer(format, shared.cluster_id, shared.node.write_to(shard, open).await)
 }
@@ -183,7 +183,7 @@ async fn count<S: Sharded>(shared: Data<S>, request: HttpRequest, _: Body) -> An
 
 async fn find<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
     let (format, _) = shared.check(&request)?;
-    query_answer(format, Ok(shared.shard_of(&format.decode(body)?).await?))
+    query_answer(format, Ok(shared.shard_of(&format.decode(&request, body)?).await?))
 }
 
 async fn map<S: Sharded>(shared: Data<S>, _: HttpRequest, _: Body) -> Answer {
@@ -192,12 +192,12 @@ async fn map<S: Sharded>(shared: Data<S>, _: HttpRequest, _: Body) -> Answer {
 
 async fn change<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
     let (format, _) = shared.check(&request)?;
-    changed(format, shared.node.change(decode_change(format, body)?).await)
+    changed(format, shared.node.change(decode_change(format, &request, body)?).await)
 }
 
 async fn give_up<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
     let (format, _) = shared.check(&request)?;
-    changed(format, shared.node.give_up_group(decode_group(format, body)?).await)
+    changed(format, shared.node.give_up_group(decode_group(format, &request, body)?).await)
 }
 
 #[derive(Deserialize)]
@@ -220,22 +220,22 @@ async fn install<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) 
 
 async fn open<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
     let (format, _) = shared.check(&request)?;
-    let (shard, version, checksum): (ShardId, u32, u32) = decode_opening(format, body)?;
+    let (shard, version, checksum): (ShardId, u32, u32) = decode_opening(format, &request, body)?;
     changed(format, shared.node.open_shard(shard, version, checksum).await)
 }
 
 // These functions have no type parameter, so an application does not compile their serde code again.
 
-fn decode_change(format: Format, body: Body) -> Result<MapChange, Failure> {
-    format.decode(body)
+fn decode_change(format: Format, request: &HttpRequest, body: Body) -> Result<MapChange, Failure> {
+    format.decode(request, body)
 }
 
-fn decode_group(format: Format, body: Body) -> Result<GroupId, Failure> {
-    format.decode(body)
+fn decode_group(format: Format, request: &HttpRequest, body: Body) -> Result<GroupId, Failure> {
+    format.decode(request, body)
 }
 
-fn decode_opening(format: Format, body: Body) -> Result<(ShardId, u32, u32), Failure> {
-    format.decode(body)
+fn decode_opening(format: Format, request: &HttpRequest, body: Body) -> Result<(ShardId, u32, u32), Failure> {
+    format.decode(request, body)
 }
 
 fn map_answer(map: Result<ShardMap, ReadError>) -> Answer {

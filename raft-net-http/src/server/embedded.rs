@@ -69,7 +69,7 @@ impl Embedded {
                 Either::Right(ready(Ok(request.into_response(response))))
             }
         });
-        app.app_data(drain.clone());
+        app.app_data(drain.clone()).app_data(BodyBytesMax(self.listen.body_bytes_max));
         app.service(scope.wrap_fn(move |request, service| drain.clone().track(request, service)));
     }
 

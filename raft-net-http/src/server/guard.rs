@@ -48,7 +48,8 @@ use actix_web::{
 };
 use raft_actor_protocol::{ApiError, CallerRole, error::ErrorKind};
 
-pub(super) use self::body::BodyBytesMax;
+#[doc(hidden)]
+pub use self::body::BodyBytesMax;
 #[doc(hidden)]
 pub use self::public::PublicPaths;
 pub use self::routes::{for_everyone, for_viewers};

@@ -12,7 +12,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use raft_actor_client::requests::{IDEMPOTENCY_KEY_HEADER, JSON};
-use raft_net_http::api::{KeyHeader, from_json};
+use raft_net_http::api::{KeyHeader, from_json_within};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -55,8 +55,11 @@ impl<S: Send + Sync, T: Serialize + DeserializeOwned> FromRequest<S> for StrictJ
     type Rejection = Response;
 
     async fn from_request(request: Request, state: &S) -> Result<StrictJson<T>, Response> {
+        let setting = request.extensions().get().copied();
         let body: Bytes = Bytes::from_request(request, state).await.map_err(IntoResponse::into_response)?;
-        from_json(&body).map(StrictJson).map_err(|failure| Error::from(failure).into_response())
+        from_json_within(setting, &body)
+            .map(StrictJson)
+            .map_err(|failure| Error::from(failure).into_response())
     }
 }
 

@@ -9,7 +9,7 @@ use serde::{
     de::{DeserializeSeed, EnumAccess, Error, MapAccess, SeqAccess, VariantAccess, Visitor},
 };
 
-use super::{Level, enter, exceeded, leave, spend};
+use super::{Level, METER, enter, exceeded, leave, spend};
 
 /// The capacity that a `Vec` has after its first element.
 const LIST_SLOTS_MIN: usize = 4;
@@ -18,11 +18,11 @@ const LIST_SLOTS_MIN: usize = 4;
 const MAP_SLOTS_MIN: usize = 11;
 
 /// An element without a size needs no input in postcard, but it takes time. This limits a request of a
-/// few bytes to half a million of them.
+/// few bytes to a million of them by default.
 const EMPTY_ELEMENT_BYTES: usize = 128;
 
-/// The input can omit a named field, but the node encodes it with its name.
-const FIELD_BYTES: usize = 64;
+/// The input can omit a named field, but the node encodes it with its name and this much more.
+const FIELD_BYTES: usize = r#""":null,"#.len();
 
 /// A map of no known type. serde builds tagged enums and flattened fields from such a copy, out of sight.
 const UNTYPED_MAP_BYTES: usize = 640;
@@ -36,8 +36,8 @@ enum Shape {
     Collection,
     /// The same, if the input determines the type.
     Untyped,
-    /// A struct with this many names, or a tuple with none.
-    Fields(usize),
+    /// A struct with these names, or a tuple with none.
+    Fields(&'static [&'static str]),
 }
 
 struct Visit<V>(V, Shape);
@@ -80,7 +80,8 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Metered<D> {
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, D::Error> {
-        self.0.deserialize_tuple(length, Visit(visitor, Shape::Fields(0)))
+        charge_if_boxed(size_of::<V::Value>())?;
+        self.0.deserialize_tuple(length, Visit(visitor, Shape::Fields(&[])))
     }
 
     fn deserialize_tuple_struct<V: Visitor<'de>>(
@@ -89,7 +90,8 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Metered<D> {
         length: usize,
         visitor: V,
     ) -> Result<V::Value, D::Error> {
-        self.0.deserialize_tuple_struct(name, length, Visit(visitor, Shape::Fields(0)))
+        charge_if_boxed(size_of::<V::Value>())?;
+        self.0.deserialize_tuple_struct(name, length, Visit(visitor, Shape::Fields(&[])))
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -98,9 +100,8 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Metered<D> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, D::Error> {
-        // This may be in a `Box`, whose size does not include it.
-        charge(size_of::<V::Value>())?;
-        self.0.deserialize_struct(name, fields, Visit(visitor, Shape::Fields(fields.len())))
+        charge_if_boxed(size_of::<V::Value>())?;
+        self.0.deserialize_struct(name, fields, Visit(visitor, Shape::Fields(fields)))
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -109,8 +110,8 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Metered<D> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, D::Error> {
-        charge(size_of::<V::Value>())?;
-        self.0.deserialize_enum(name, variants, Visit(visitor, Shape::Fields(0)))
+        charge_if_boxed(size_of::<V::Value>())?;
+        self.0.deserialize_enum(name, variants, Visit(visitor, Shape::Fields(&[])))
     }
 
     fn is_human_readable(&self) -> bool {
@@ -120,6 +121,15 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Metered<D> {
 
 fn charge<E: Error>(bytes: usize) -> Result<(), E> {
     if spend(bytes) { Ok(()) } else { Err(exceeded()) }
+}
+
+/// A value that is larger than its item is behind a pointer, so nothing has paid for it yet.
+fn charge_if_boxed<E: Error>(bytes: usize) -> Result<(), E> {
+    if bytes > METER.with(|meter| meter.item_bytes.get()) { charge(bytes) } else { Ok(()) }
+}
+
+fn begin_item(bytes: usize) {
+    METER.with(|meter| meter.item_bytes.set(bytes));
 }
 
 /// Counts a level of depth while it exists.
@@ -179,7 +189,7 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Visit<V> {
         let (bytes, slots_min) = match self.1 {
             Shape::Collection => (0, MAP_SLOTS_MIN),
             Shape::Untyped => (UNTYPED_MAP_BYTES, 1),
-            Shape::Fields(names) => (names * FIELD_BYTES, 0),
+            Shape::Fields(names) => (names.iter().map(|name| name.len() + FIELD_BYTES).sum(), 0),
         };
         charge(bytes)?;
         let slots = Slots::new(self.1, access.size_hint(), slots_min);
@@ -231,6 +241,7 @@ impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Item<S> {
         let size =
             const { if size_of::<S::Value>() == 0 { EMPTY_ELEMENT_BYTES } else { size_of::<S::Value>() } };
         let _entered = Entered::new(Level::Item, size.saturating_mul(self.1))?;
+        begin_item(size_of::<S::Value>());
         self.0.deserialize(Metered(deserializer))
     }
 }
@@ -290,7 +301,7 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Metered<A> {
     }
 
     fn tuple_variant<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, A::Error> {
-        self.0.tuple_variant(length, Visit(visitor, Shape::Fields(0)))
+        self.0.tuple_variant(length, Visit(visitor, Shape::Fields(&[])))
     }
 
     fn struct_variant<V: Visitor<'de>>(
@@ -298,6 +309,6 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Metered<A> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, A::Error> {
-        self.0.struct_variant(fields, Visit(visitor, Shape::Fields(fields.len())))
+        self.0.struct_variant(fields, Visit(visitor, Shape::Fields(fields)))
     }
 }

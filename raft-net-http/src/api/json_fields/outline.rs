@@ -1,10 +1,10 @@
 //! The names and texts of a JSON value. A `serde_json::Value` needs 600 bytes for the smallest object.
 
-use std::{borrow::Cow, fmt};
+use std::{borrow::Cow, cell::Cell, fmt};
 
 use serde::{
-    Deserialize, Deserializer,
-    de::{Error, MapAccess, SeqAccess, Visitor},
+    Deserializer,
+    de::{DeserializeSeed, Error, MapAccess, SeqAccess, Visitor},
 };
 
 pub(super) enum Outline<'a> {
@@ -37,20 +37,49 @@ impl<'a> Outline<'a> {
         if let Outline::Text(text) = self { Some(text) } else { None }
     }
 
-    /// Counts the values that are not null.
-    pub(super) fn size(&self) -> usize {
-        let inner = self.items().iter().chain(self.fields().iter().map(|(_, value)| value));
-        usize::from(!matches!(self, Outline::Null)) + inner.map(Outline::size).sum::<usize>()
+    pub(super) fn of(json: &'a [u8]) -> Option<Outline<'a>> {
+        Some(Outline::read(json, None)?.0)
+    }
+
+    /// Keeps only the fields and items that `self` has too, because the defaults of omitted fields can be
+    /// many times as large as a request. Also returns the number of all values that are not null.
+    pub(super) fn overlap<'b>(&self, json: &'b [u8]) -> Option<(Outline<'b>, usize)> {
+        Outline::read(json, Some(self))
+    }
+
+    fn read(json: &'a [u8], filter: Option<&Outline<'_>>) -> Option<(Outline<'a>, usize)> {
+        let size = Cell::new(0);
+        let outline =
+            Reader { filter, size: &size }.deserialize(&mut serde_json::Deserializer::from_slice(json));
+        Some((outline.ok()?, size.get()))
     }
 }
 
-impl<'de> Deserialize<'de> for Outline<'de> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Outline<'de>, D::Error> {
-        deserializer.deserialize_any(Reader)
+#[derive(Clone, Copy)]
+struct Reader<'a> {
+    filter: Option<&'a Outline<'a>>,
+    size: &'a Cell<usize>,
+}
+
+impl<'a> Reader<'a> {
+    /// Returns the reader for a field or an item, and whether to keep its result.
+    fn inner(self, find: impl FnOnce(&'a Outline<'a>) -> Option<&'a Outline<'a>>) -> (Reader<'a>, bool) {
+        match self.filter.map(find) {
+            Some(None) => (Reader { filter: Some(&Outline::Null), ..self }, false),
+            found => (Reader { filter: found.flatten(), ..self }, true),
+        }
     }
 }
 
-struct Reader;
+impl<'de> DeserializeSeed<'de> for Reader<'_> {
+    type Value = Outline<'de>;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Outline<'de>, D::Error> {
+        let outline = deserializer.deserialize_any(self)?;
+        self.size.update(|size| size + usize::from(!matches!(outline, Outline::Null)));
+        Ok(outline)
+    }
+}
 
 macro_rules! scalars {
     ($($method:ident($type:ty))*) => {$(
@@ -60,7 +89,7 @@ macro_rules! scalars {
     )*};
 }
 
-impl<'de> Visitor<'de> for Reader {
+impl<'de> Visitor<'de> for Reader<'_> {
     type Value = Outline<'de>;
 
     scalars! {
@@ -85,16 +114,21 @@ impl<'de> Visitor<'de> for Reader {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Outline<'de>, A::Error> {
         let mut items = Vec::with_capacity(1);
-        while let Some(item) = access.next_element()? {
-            items.push(item);
+        loop {
+            let (reader, keeps) = self.inner(|filter| filter.items().get(items.len()));
+            let Some(item) = access.next_element_seed(reader)? else { break };
+            items.extend(keeps.then_some(item));
         }
         Ok(Outline::Array(items.into()))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Outline<'de>, A::Error> {
         let mut fields: Vec<Field<'de>> = Vec::with_capacity(1);
-        while let Some((Outline::Text(name), value)) = access.next_entry()? {
-            fields.push((name, value));
+        let names = Reader { filter: None, size: &Cell::new(0) };
+        while let Some(Outline::Text(name)) = access.next_key_seed(names)? {
+            let (reader, keeps) = self.inner(|filter| filter.field(&name));
+            let value = access.next_value_seed(reader)?;
+            fields.extend(keeps.then_some((name, value)));
         }
         // As in a map, the last of several equal names counts.
         fields.reverse();

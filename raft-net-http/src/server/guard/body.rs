@@ -34,8 +34,13 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(10);
 const BUDGET_MIN: usize = 64 << 20;
 
 /// The maximum size of a body on this server. It is application data, so that the guards of single routes
-/// find it, too.
-pub(crate) struct BodyBytesMax(pub(crate) usize);
+/// find it, too. This type is public only for `raft-service`.
+#[derive(Clone, Copy, Debug)]
+pub struct BodyBytesMax(pub usize);
+
+impl BodyBytesMax {
+    pub(crate) const DEFAULT: BodyBytesMax = BodyBytesMax(2 << 20);
+}
 
 /// The limits of a guard. A limit that is `None` follows [`BodyBytesMax`].
 #[derive(Clone, Default)]
