@@ -1,7 +1,6 @@
 //! Checks the database of the store of `raft-service`, without changing it.
 
 use std::{
-    collections::BTreeMap,
     io,
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
@@ -20,7 +19,7 @@ use super::{
 };
 use crate::{
     disk::{Disk, DiskFile, Lock},
-    layout::{BLOCK_BYTES, is_foreign},
+    layout::is_foreign,
 };
 
 const CACHE_BYTES: usize = 16 << 20;
@@ -74,7 +73,8 @@ fn verify(file: Arc<dyn DiskFile>) -> Result<LogId, redb::Error> {
     if size == 0 {
         return corrupted("the file is empty");
     }
-    let overlay = Overlay { file, changes: Mutex::new(Changes { size, blocks: BTreeMap::new() }) };
+    let overlay =
+        Overlay { file, changes: Mutex::new(Changes { size, from_file: size, writes: Vec::new() }) };
     let mut builder = redb::Builder::new();
     let database =
         builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true).create_with_backend(overlay)?;
@@ -112,8 +112,10 @@ struct Overlay {
 #[derive(Debug)]
 struct Changes {
     size: u64,
-    /// redb begins each access at a block. Only its header is shorter than one.
-    blocks: BTreeMap<u64, Vec<u8>>,
+    /// The smallest size so far. Later bytes are zero until they are written.
+    from_file: u64,
+    /// The offset and the bytes of each write, in order. redb makes only a few to open a database.
+    writes: Vec<(u64, Vec<u8>)>,
 }
 
 impl Overlay {
@@ -128,29 +130,60 @@ impl StorageBackend for Overlay {
     }
 
     fn read(&self, offset: u64, bytes: &mut [u8]) -> Result<(), BackendError> {
-        for (offset, block) in
-            (offset..).step_by(BLOCK_BYTES as usize).zip(bytes.chunks_mut(BLOCK_BYTES as usize))
-        {
-            match self.changes().blocks.get(&offset).and_then(|changed| changed.get(..block.len())) {
-                Some(changed) => block.copy_from_slice(changed),
-                None => self.file.read_at(offset, block)?,
+        let (changes, end) = (self.changes(), offset.saturating_add(bytes.len() as u64));
+        if end > changes.size {
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+        }
+        let (stored, added) = bytes.split_at_mut((changes.from_file.clamp(offset, end) - offset) as usize);
+        if !stored.is_empty() {
+            self.file.read_at(offset, stored)?;
+        }
+        added.fill(0);
+        for (start, written) in &changes.writes {
+            for at in offset.max(*start)..end.min(start + written.len() as u64) {
+                bytes[(at - offset) as usize] = written[(at - start) as usize];
             }
         }
         Ok(())
     }
 
     fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), BackendError> {
-        let blocks = bytes.chunks(BLOCK_BYTES as usize).map(<[u8]>::to_vec);
-        self.changes().blocks.extend((offset..).step_by(BLOCK_BYTES as usize).zip(blocks));
+        self.changes().writes.push((offset, bytes.to_vec()));
         Ok(())
     }
 
     fn set_len(&self, size: u64) -> Result<(), BackendError> {
-        self.changes().size = size;
+        let changes = &mut *self.changes();
+        (changes.size, changes.from_file) = (size, changes.from_file.min(size));
+        for (start, written) in &mut changes.writes {
+            written.truncate(usize::try_from(size.saturating_sub(*start)).unwrap_or(usize::MAX));
+        }
         Ok(())
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::RealDisk;
+
+    #[test]
+    fn the_overlay_serves_any_range_like_a_file() {
+        let (directory, mut read) = (tempfile::tempdir().unwrap(), [9; 6]);
+        let file = RealDisk.create(&directory.path().join("file")).unwrap();
+        file.write_at(0, b"abcdefg").unwrap();
+        let overlay =
+            Overlay { file, changes: Mutex::new(Changes { size: 7, from_file: 7, writes: Vec::new() }) };
+        overlay.write(2, b"CDEF").unwrap();
+        overlay.write(3, b"-").unwrap();
+        overlay.set_len(5).unwrap();
+        assert!(overlay.read(1, &mut read).is_err());
+        overlay.set_len(9).unwrap();
+        overlay.read(1, &mut read).unwrap();
+        assert_eq!(&read, b"bC-E\0\0");
     }
 }

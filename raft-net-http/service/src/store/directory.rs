@@ -21,7 +21,7 @@ use super::{
     capacities::CAPACITIES_KEY,
     database::{Database, Handles, ROWS, Row, store_capacities, store_records, verify_rows, with_checksum},
     error::{StoreError, is_no_space},
-    file::{Backend, StoreFile},
+    file::{Backend, FileLock, StoreFile},
     health::Health,
     size::Size,
 };
@@ -42,6 +42,8 @@ pub(super) type Lock = Box<dyn Any + Send>;
 #[derive(Clone)]
 pub(super) struct Directory {
     pub(super) disk: Arc<dyn Disk>,
+    /// Whether other programs can open the files of `disk` by their paths.
+    pub(super) is_exposed: bool,
     pub(super) path: PathBuf,
     pub(super) cache_bytes: usize,
     /// Identifies the executable and the type of the store.
@@ -71,6 +73,23 @@ impl Directory {
         }
     }
 
+    fn lock_database(&self, path: &Path) -> io::Result<Option<FileLock>> {
+        if !self.is_exposed {
+            return Ok(None);
+        }
+        let began = Instant::now();
+        loop {
+            match FileLock::try_new(path)? {
+                None if began.elapsed() >= LOCK_TIMEOUT => {
+                    let message = "another program has it open; close that program, and start the node again";
+                    return Err(io::Error::new(io::ErrorKind::ResourceBusy, message));
+                }
+                None => thread::sleep(Duration::from_millis(10)),
+                lock => return Ok(lock),
+            }
+        }
+    }
+
     /// Converts a failure of the disk to a [`StorageError`], from which the process derives its exit code.
     pub(super) fn storage_error(
         &self,
@@ -89,7 +108,7 @@ impl Directory {
         let _ = self.remove(&[UNFINISHED[0], UNFINISHED[1], TEMPORARY]);
         let (health, [path, checksums]) = (Health::new(&self.path), CURRENT.map(|it| self.path.join(it)));
         let (redb, handles) = health.guard(|| {
-            let database = self.disk.open(&path)?;
+            let (database, lock) = (self.disk.open(&path)?, self.lock_database(&path)?);
             if database.size()? == 0 {
                 return Err(redb::Error::Corrupted("the file is empty".to_owned()));
             }
@@ -102,18 +121,23 @@ impl Directory {
             if file.facts.build.load(Ordering::Relaxed) != self.build {
                 file.facts.build.store(0, Ordering::Relaxed);
             }
-            self.attach(file, &path)
+            self.attach(file, lock, &path)
         })?;
         Ok(Database::new(redb, health, handles))
     }
 
-    fn attach(&self, file: Arc<StoreFile>, path: &Path) -> Result<(redb::Database, Handles), redb::Error> {
+    fn attach(
+        &self,
+        file: Arc<StoreFile>,
+        lock: Option<FileLock>,
+        path: &Path,
+    ) -> Result<(redb::Database, Handles), redb::Error> {
         let (mut builder, verifies) = (redb::Builder::new(), file.needs_verification());
         builder.set_cache_size(self.cache_bytes).set_check_integrity_on_open(verifies);
         if verifies {
             tracing::info!(?path, "reading the whole database, because it has no current checksums");
         }
-        let redb = builder.create_with_backend(Backend(file.clone()))?;
+        let redb = builder.create_with_backend(Backend(file.clone(), lock))?;
         if verifies {
             verify_rows(&redb)?;
             file.save()?;
@@ -173,7 +197,7 @@ impl Directory {
         let (redb, handles) = health.guard(|| {
             self.remove(&UNFINISHED)?;
             let files = [self.disk.create(&path)?, self.disk.create(&checksums)?];
-            self.attach(StoreFile::open(files, false, health.clone())?, &path)
+            self.attach(StoreFile::open(files, false, health.clone())?, self.lock_database(&path)?, &path)
         })?;
         let facts = &handles.file.facts;
         facts.build.store(if are_decodable { self.build } else { 0 }, Ordering::Relaxed);

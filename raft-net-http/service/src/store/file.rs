@@ -2,22 +2,24 @@
 
 mod backlog;
 mod checksums;
+mod lock;
 mod pages;
 
 use std::{
     io,
+    ops::Range,
     sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
 };
 
 use raft_storage_file::disk::DiskFile;
 use redb::{BackendError, StorageBackend};
 
-pub(super) use self::checksums::Facts;
 use self::{
     backlog::Backlog,
     checksums::PAGE_BYTES,
     pages::{Pages, page_at},
 };
+pub(super) use self::{checksums::Facts, lock::FileLock};
 use super::{error::is_no_space, health::Health};
 
 #[derive(Debug)]
@@ -98,8 +100,8 @@ impl StoreFile {
 
     fn read(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
         let Content { disk, backlog } = &*self.shared();
-        if offset == 0 && bytes.len() <= PAGE_BYTES {
-            bytes.copy_from_slice(&backlog.page(0).unwrap_or(disk.header())[..bytes.len()]);
+        if let Some(range) = range_in_header(offset, bytes) {
+            bytes.copy_from_slice(&backlog.page(0).unwrap_or(disk.header())[range]);
             return Ok(());
         }
         check_alignment(offset, bytes)?;
@@ -116,14 +118,17 @@ impl StoreFile {
     }
 
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let mut header = Vec::new();
-        if offset == 0 && bytes.len() <= PAGE_BYTES {
-            // The header is shorter than its page. The padding repairs any damage in the rest.
-            header = [bytes, &[0; PAGE_BYTES][bytes.len()..]].concat();
-        } else {
+        let Some(range) = range_in_header(offset, bytes) else {
             self.health.io(|| check_alignment(offset, bytes))?;
-        }
-        let pages = if offset == 0 { &header } else { bytes };
+            return self.write_pages(offset, bytes);
+        };
+        let mut header = [0; PAGE_BYTES];
+        self.read(0, &mut header)?;
+        header[range].copy_from_slice(bytes);
+        self.write_pages(0, &header)
+    }
+
+    fn write_pages(&self, offset: u64, pages: &[u8]) -> io::Result<()> {
         self.change(|disk| disk.write(offset, pages), |backlog| backlog.write(offset, pages))
     }
 
@@ -161,18 +166,28 @@ impl StoreFile {
     }
 }
 
-fn check_alignment(offset: u64, bytes: &[u8]) -> io::Result<()> {
-    match offset > 0 && offset.is_multiple_of(PAGE_BYTES as u64) && bytes.len().is_multiple_of(PAGE_BYTES) {
-        true => Ok(()),
-        false => {
-            Err(io::Error::new(io::ErrorKind::InvalidData, format!("no page begins at offset {offset}")))
-        }
-    }
+fn range_in_header(offset: u64, bytes: &[u8]) -> Option<Range<usize>> {
+    let start = usize::try_from(offset).ok()?;
+    Some(start..start.checked_add(bytes.len())?).filter(|range| range.end <= PAGE_BYTES)
 }
 
-/// The file as redb sees it. It needs no locks, because the node locks the directory.
+/// The checksums need whole pages, which redb does not promise. The error must not count as damage, or every
+/// node would discard an intact database.
+fn check_alignment(offset: u64, bytes: &[u8]) -> io::Result<()> {
+    if offset > 0 && offset.is_multiple_of(PAGE_BYTES as u64) && bytes.len().is_multiple_of(PAGE_BYTES) {
+        return Ok(());
+    }
+    let message = format!(
+        "redb accesses {} bytes at offset {offset}, but the store needs whole pages; build the program with \
+         redb 5.0",
+        bytes.len()
+    );
+    Err(io::Error::new(io::ErrorKind::Unsupported, message))
+}
+
+/// The file as redb sees it, and its lock, unless no other program can open it.
 #[derive(Debug)]
-pub(super) struct Backend(pub(super) Arc<StoreFile>);
+pub(super) struct Backend(pub(super) Arc<StoreFile>, pub(super) Option<FileLock>);
 
 impl StorageBackend for Backend {
     fn len(&self) -> Result<u64, BackendError> {
@@ -194,5 +209,44 @@ impl StorageBackend for Backend {
 
     fn sync_data(&self) -> Result<(), BackendError> {
         Ok(self.0.change(|disk| disk.sync(&self.0.facts), Backlog::sync)?)
+    }
+
+    fn close(&self) -> Result<(), BackendError> {
+        self.1.as_ref().map_or(Ok(()), FileLock::release)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_actor::state_machine::DatabaseFailure;
+    use raft_storage_file::disk::{Disk, RealDisk};
+
+    use super::*;
+
+    fn backend() -> Backend {
+        let directory = tempfile::tempdir().unwrap();
+        let files = ["database", "checksums"].map(|it| RealDisk.create(&directory.path().join(it)).unwrap());
+        Backend(StoreFile::open(files, false, Health::new(directory.path())).unwrap(), None)
+    }
+
+    #[test]
+    fn a_write_to_a_part_of_the_header_keeps_the_rest() {
+        let (backend, mut read) = (backend(), [0; 4]);
+        for (offset, bytes) in [(0, "abcde"), (0, "AB"), (3, "D")] {
+            backend.write(offset, bytes.as_bytes()).unwrap();
+        }
+        backend.read(1, &mut read).unwrap();
+        assert_eq!(&read, b"BcDe");
+    }
+
+    #[test]
+    fn an_access_to_a_part_of_another_page_fails_but_is_no_damage() {
+        for (offset, bytes) in [(4096, 100), (4097, 4096), (0, 8192)] {
+            let (reader, writer, mut bytes) = (backend(), backend(), vec![0; bytes]);
+            assert!(reader.read(offset, &mut bytes).is_err() && writer.write(offset, &bytes).is_err());
+            for failure in [reader, writer].map(|it| it.0.health.failure()) {
+                assert!(matches!(failure, Some(DatabaseFailure::Broken(text)) if text.ends_with("redb 5.0")));
+            }
+        }
     }
 }

@@ -65,7 +65,9 @@ impl Health {
 
     fn fail_io(&self, kind: ErrorKind, cause: &dyn std::error::Error) -> StoreError {
         let mut error = StoreError { message: String::new(), io_kind: Some(kind) };
-        let advice = if error.is_damage() { "" } else { "; check the disk, and restart the node" };
+        let has_advice = matches!(kind, ErrorKind::Unsupported | ErrorKind::ResourceBusy);
+        let advice =
+            if error.is_damage() || has_advice { "" } else { "; check the disk, and restart the node" };
         error.message = format!("cannot use the database in {}: {cause}{advice}", self.directory.display());
         self.fail_with(error)
     }

@@ -41,6 +41,8 @@ const REPAIR_INTERVAL_MIN: Duration = Duration::from_secs(24 * 60 * 60);
 /// The data directory of a node that starts.
 pub(super) struct Place {
     pub(super) disk: Arc<dyn Disk>,
+    /// See [`Directory::is_exposed`].
+    pub(super) is_exposed: bool,
     pub(super) data: PathBuf,
     pub(super) node: NodeId,
     pub(super) self_repair: bool,
@@ -56,11 +58,17 @@ impl Place {
             storage::open_log(settings).map_err(into_send_sync)?;
         }
         let (data, self_repair) = (settings.data.clone(), settings.raft.self_repair);
-        Ok(Place { disk: Arc::new(RealDisk), data, node: settings.node_id, self_repair })
+        Ok(Place { disk: Arc::new(RealDisk), is_exposed: true, data, node: settings.node_id, self_repair })
     }
 
     pub(super) fn directory(&self, cache_bytes: usize, build: u64) -> Directory {
-        Directory { disk: self.disk.clone(), path: self.data.join("store"), cache_bytes, build }
+        Directory {
+            disk: self.disk.clone(),
+            is_exposed: self.is_exposed,
+            path: self.data.join("store"),
+            cache_bytes,
+            build,
+        }
     }
 
     /// Opens or creates the database, and passes it to `load`, even if it is damaged. With `self_repair`,
@@ -133,6 +141,9 @@ impl Place {
                 // The node may replace it from a snapshot of its own, and then has nothing more to report.
                 tracing::warn!(node = %self.node, "starts with a damaged database: {error}");
                 Ok(Ok(load(Arc::new(Database::failed(Health::new(&directory.path), error)))?))
+            }
+            Err(error) if error.io_kind == Some(io::ErrorKind::ResourceBusy) => {
+                Err(StorageError::Waiting(error.to_string()).into())
             }
             // A file that does not open may be intact. After a failed fsync, a restart would read data that
             // the disk may lack.

@@ -28,7 +28,7 @@ pub fn simulation<W: Workload<Machine: StoredMachine>>(workload: W) -> Simulatio
 
 impl Place {
     pub(super) fn simulated(disk: Arc<SimulatedDisk>, node: NodeId, self_repair: bool) -> Place {
-        Place { disk, data: "/node".into(), node, self_repair }
+        Place { disk, is_exposed: false, data: "/node".into(), node, self_repair }
     }
 }
 

@@ -210,6 +210,39 @@ async fn a_corrupt_meta_file_keeps_its_exit_code() {
 }
 
 #[tokio::test]
+async fn redb_refuses_a_viewer_while_the_node_runs() {
+    let data = tempfile::tempdir().unwrap();
+    let file = data.path().join(DATABASE);
+    // The first start writes a new database, as the installation of a snapshot does.
+    for apples in 1..=2 {
+        let raft = alone::<Shop>(data.path()).await.unwrap();
+        for error in [redb::Database::open(&file).err(), redb::ReadOnlyDatabase::open(&file).err()] {
+            assert!(matches!(error, Some(redb::DatabaseError::DatabaseAlreadyOpen)), "{error:?}");
+        }
+        assert_eq!(raft.write(add("apple")).await.unwrap(), apples);
+        raft.node().shutdown().await;
+    }
+}
+
+#[tokio::test]
+async fn a_node_does_not_start_while_a_viewer_has_its_database_open() {
+    let data = tempfile::tempdir().unwrap();
+    let raft = alone::<Shop>(data.path()).await.unwrap();
+    raft.write(add("apple")).await.unwrap();
+    compact(&raft).await;
+    raft.node().shutdown().await;
+
+    let viewer = support::eventually(|| redb::Database::open(data.path().join(DATABASE)).ok());
+    let error = alone::<Shop>(data.path()).await.unwrap_err();
+    assert!(error.to_string().contains("another program has it open"), "{error}");
+    assert_eq!(cannot_start(error), ExitCode::from(75));
+    drop(viewer);
+    let raft = alone::<Shop>(data.path()).await.unwrap();
+    assert_eq!(raft.write(add("apple")).await.unwrap(), 2);
+    raft.node().shutdown().await;
+}
+
+#[tokio::test]
 async fn a_database_of_another_format_is_refused() {
     let data = tempfile::tempdir().unwrap();
     fs::create_dir(data.path().join("store")).unwrap();
