@@ -201,6 +201,9 @@ pub struct Backlog {
     pub full_percent: u64,
     /// How long this node has seen the oldest event wait. A restart or a move of its shard resets this.
     pub age: Duration,
+    /// Whether an outbox is at least half full, and does not drain. Release 0.1.4 does not report this.
+    #[serde(default)]
+    pub(crate) is_congested: Option<bool>,
 }
 
 /// The leader's view of one other node.

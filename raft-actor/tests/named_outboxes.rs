@@ -1,10 +1,15 @@
-//! The keys of named outboxes, and a receiver that hangs.
+//! The keys of named outboxes, and receivers that hang or lag.
 
 use std::{future::pending, sync::mpsc, time::Duration};
 
 use raft_actor::{
     Batch, Config, FeedEvent, FeedView, NamedOutbox, Node, Outbox, Position, Sessions, StateMachine,
-    StateMachineError, node::AnyNode, outbox, runtime::SharedRuntime, sessions::SessionCommand,
+    StateMachineError,
+    node::AnyNode,
+    outbox,
+    runtime::{SharedRuntime, sleep},
+    sessions::SessionCommand,
+    status::{Evidence, Health},
 };
 use raft_actor_testkit::Cluster;
 
@@ -63,6 +68,41 @@ fn only_the_declaration_decides_the_keys_and_a_hanging_event_is_the_oldest() {
         let all = Vec::from_iter(received.try_iter());
         let of = |key: &str| Vec::from_iter(all.iter().filter(|it| it.0 == key).map(|it| it.1));
         assert_eq!((of("mails-N"), of("N")), (vec![1, 2, 3, 4], vec![1, 2, 3]));
+        cluster.shutdown().await;
+    });
+}
+
+#[test]
+fn a_backlog_fails_health_only_while_it_does_not_drain() {
+    simulate_on_one_machine(1, async |runtime| {
+        let shop = || Sessions::new(Shop { mails: Outbox::new(1000), hooks: Outbox::new(1000) });
+        let cluster = Cluster::start(runtime.clone(), 1, Config::default(), shop).await.unwrap();
+        let node = cluster.node(cluster.leader().await);
+        node.deliver_outbox("hooks", async |_: FeedEvent<u8>| Ok(()));
+        node.deliver_outbox("mails", move |_: FeedEvent<u8>| {
+            let runtime = runtime.clone();
+            async move {
+                sleep(&runtime, Duration::from_millis(200)).await;
+                Ok(())
+            }
+        });
+        let alarms_after = async |events| {
+            node.write(SessionCommand::WithoutSession(vec![0; events])).await.unwrap();
+            cluster.sleep(Duration::from_secs(1)).await;
+            let mut evidence = Evidence::default();
+            evidence.groups.insert(node.group(), node.status().await);
+            Vec::from_iter(Health::of(&[(node.id(), evidence)].into()).alarms.into_keys().map(|it| it.name))
+        };
+        for events in [700].into_iter().chain([1; 20]) {
+            assert_eq!(alarms_after(events).await, [""; 0]);
+        }
+        alarms_after(150).await;
+        for _ in 0..20 {
+            assert_eq!(alarms_after(7).await, ["outbox_backlog"]);
+        }
+        cluster.sleep(Duration::from_secs(12)).await;
+        assert_eq!(alarms_after(0).await, [""; 0]);
+        assert!(node.status().await.outboxes["mails"].full_percent > 50);
         cluster.shutdown().await;
     });
 }

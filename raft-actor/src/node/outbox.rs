@@ -4,6 +4,7 @@ mod backlog;
 mod delivery;
 mod registry;
 mod steering;
+mod trend;
 
 use std::any::Any;
 

@@ -18,12 +18,13 @@ pub(super) fn of(evidence: &Evidence) -> Vec<Alarm> {
         .map(|(name, reason)| warning("task_failing", format!("The task `{name}` fails: {reason}")));
     // A follower can lag, and a drill delivers nothing.
     let leaders = evidence.groups.values().filter(|it| it.role == Role::Leader && !it.is_drill);
-    let filling =
-        leaders.flat_map(|it| &it.outboxes).filter(|(_, it)| it.full_percent >= 50 && it.age >= BURST_TIME);
+    let filling = leaders
+        .flat_map(|it| &it.outboxes)
+        .filter(|(_, it)| it.is_congested.unwrap_or(it.full_percent >= 50) && it.age >= BURST_TIME);
     let of_outboxes = filling.map(|(name, _)| {
         let message = format!(
-            "The outbox `{name}` is at least half full. A full one refuses new events. Check its receiver, \
-             and run `raftctl outbox`."
+            "The outbox `{name}` is at least half full, and is not draining. A full one refuses new events. \
+             Check its receiver, and run `raftctl outbox`."
         );
         warning("outbox_backlog", message)
     });

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use super::delivery::Delivery;
+use super::{delivery::Delivery, trend::Trend};
 use crate::{
     node::{AnyNode as _, Consistency, Node, Untyped},
     runtime::{Affinity, BoxFuture, Runtime as _, sleep},
@@ -28,8 +28,15 @@ struct Level {
     capacity: u64,
 }
 
-/// For each shard, the numbers of undelivered events, and when they were first seen.
-type Sightings = BTreeMap<Option<ShardId>, VecDeque<(u64, Time)>>;
+/// What the earlier measurements of an outbox have found.
+#[derive(Default)]
+struct History {
+    /// The numbers of undelivered events, and when they were first seen.
+    seen: VecDeque<(u64, Time)>,
+    trend: Trend,
+}
+
+type Sightings = BTreeMap<Option<ShardId>, History>;
 
 impl Delivery {
     /// Starts to measure, and returns a future that delivers in each term that `node` leads, until it stops.
@@ -73,7 +80,7 @@ async fn measure(delivery: Arc<Delivery>, node: Node<Untyped>) {
 fn backlog(levels: &[Level], sightings: &mut Sightings, now: Time) -> Backlog {
     let (mut earlier, mut backlog) = (std::mem::take(sightings), Backlog::default());
     for level in levels {
-        let mut seen = earlier.remove(&level.shard).unwrap_or_default();
+        let History { mut seen, mut trend } = earlier.remove(&level.shard).unwrap_or_default();
         seen.drain(..seen.partition_point(|(number, _)| *number <= level.delivered));
         if seen.back().is_none_or(|(number, _)| *number < level.last) {
             seen.push_back((level.last, now));
@@ -81,7 +88,9 @@ fn backlog(levels: &[Level], sightings: &mut Sightings, now: Time) -> Backlog {
         backlog.waiting += level.waiting;
         backlog.full_percent = backlog.full_percent.max(level.waiting * 100 / level.capacity.max(1));
         backlog.age = seen.front().map_or(Duration::ZERO, |(_, first)| now.since(*first)).max(backlog.age);
-        sightings.insert(level.shard, seen);
+        trend.record(level.waiting, level.delivered, level.capacity);
+        sightings.insert(level.shard, History { seen, trend });
     }
+    backlog.is_congested = Some(sightings.values().any(|history| history.trend.is_congested()));
     backlog
 }
