@@ -84,6 +84,29 @@ fn a_spare_replaces_each_node_in_turn_under_load_and_no_write_is_lost() {
 }
 
 #[test]
+fn health_waits_for_a_voter_that_has_lent_its_vote() {
+    let mut cluster =
+        start(4, "serve", "--voters 3 --election-timeout-min-ms 1500 --election-timeout-max-ms 3000");
+    join(&mut cluster, 4, 1);
+    cluster.wait_until_caught_up(4, TIMEOUT);
+    for returns in [true, false] {
+        repeat(&cluster, "health --all-members");
+        assert!(cluster.signal(3, "TERM").success());
+        repeat(&cluster, "health");
+        for command in ["health --wait 1s", "health --wait 1s --ignore-warnings"] {
+            assert_eq!(through(&cluster.address(1), command).unwrap_err().0, 10, "{command}");
+        }
+        assert!(repeat(&cluster, "health").contains("Node 3 has lent its vote to node 4"));
+        match returns {
+            true => cluster.start(3),
+            false => drop(repeat(&cluster, "member remove 3")),
+        }
+        through(&cluster.address(1), "health --wait 90s").unwrap();
+        await_voters(&cluster, [1, 2, if returns { 3 } else { 4 }]);
+    }
+}
+
+#[test]
 fn a_node_can_move_with_or_without_its_disk_but_does_not_return_after_its_removal() {
     let mut cluster = start(4, "serve", "--voters 3");
     assert_eq!(cluster.put(1, "key", "value").0, 200);

@@ -95,6 +95,17 @@ impl Judged {
         }
         Ok(())
     }
+
+    fn print_lent_votes(&self, out: &mut dyn Write) -> Result<(), Failure> {
+        for (voter, spare) in &self.health.stand_ins {
+            writeln!(
+                out,
+                "Node {voter} has lent its vote to node {spare}. `health --wait` succeeds once node {voter} \
+                 is back or removed, or after `voter_timeout`."
+            )?;
+        }
+        Ok(())
+    }
 }
 
 /// Describes each group whose replicas had different digests in their last comparison.
@@ -198,14 +209,17 @@ pub(crate) fn check(
     let start = Instant::now();
     loop {
         let cluster = Judged::of(operator);
-        let is_healthy = cluster.as_ref().is_ok_and(|it| demands.are_met(it));
+        // A script for a rolling restart stops the next node after this wait.
+        let awaits_voter = wait.is_some() && cluster.as_ref().is_ok_and(|it| !it.health.stand_ins.is_empty());
+        let is_healthy = !awaits_voter && cluster.as_ref().is_ok_and(|it| demands.are_met(it));
         if is_healthy || wait.is_none_or(|wait| start.elapsed() >= wait) {
             let cluster = cluster.or_else(|error| Judged::without_group(operator, error))?;
             let printed = match json {
                 true => print_json(&cluster, out),
                 false => writeln!(out, "{}", printable(cluster.report.summary()))
                     .map_err(Failure::from)
-                    .and_then(|()| cluster.print_problems(out)),
+                    .and_then(|()| cluster.print_problems(out))
+                    .and_then(|()| cluster.print_lent_votes(out)),
             };
             // A closed pipe counts as a success, so it must not replace the verdict.
             return if is_healthy { printed } else { Err(Failure::Unhealthy) };
