@@ -33,7 +33,7 @@ fn an_invalid_value_is_refused_with_its_cause() {
         ("backup_to", "/mnt/$HOSTNAME", "variable"),
         ("backup_to", "true", "a directory or a URL"),
         ("backup_interval", "1M", "months"),
-        ("voter_timeout", "1 M", "months"),
+        ("idempotency_key_lifetime", "1 M", "months"),
         ("voters", "101,102,103", "at most"),
         ("backup_interval", "0s", "at least one"),
         ("backup_interval", "1500ms", "whole number of seconds"),
@@ -56,6 +56,7 @@ fn an_invalid_value_is_refused_with_its_cause() {
 #[test]
 fn values_are_understood_as_people_type_them() {
     let read = |name, value| load(SMALLEST, &[], &[(name, value)]).expect(value).raft;
+    assert_eq!(read("voter_timeout", "10M").voter_timeout.as_secs(), 600);
     for (value, meant) in [
         ("off", None),
         ("None", None),

@@ -190,7 +190,7 @@ table! {
          reach it, and to replace voters that die or stop. A spare is a learner with a priority above 0.\n\
          This needs `self_repair`. With shards, it is the size of group 0, and a node without data takes\n\
          over the data groups of a dead one. Use the same value on every node. 0 turns this off.";
-    new("voter_timeout", "10m") => voter_timeout: read_long_duration(values, name),
+    new("voter_timeout", "10m") => voter_timeout: read_period(values, name).unwrap_or_default(),
         "How long a node must make no progress before a spare replaces it for good, such as 30s or 1h.\n\
          Time without a quorum does not count.";
     new("heartbeat_interval_ms", "50") => heartbeat_interval: values.duration(name),
@@ -324,7 +324,7 @@ fn read_members(values: &mut Values, name: &str, join: bool, data: &Path) -> BTr
     if values.problems.len() == before { members } else { BTreeMap::new() }
 }
 
-/// Also reads `daily` and the like. Refuses `1M`, which can mean a month here.
+/// Refuses `1M`, because a minute in place of a month would delete backups or keys early.
 fn read_long_duration(values: &mut Values, name: &str) -> Duration {
     read_any_long_duration(values, name).unwrap_or_default()
 }
@@ -336,6 +336,11 @@ fn read_any_long_duration(values: &mut Values, name: &str) -> Option<Duration> {
             .report(format!("{name}: {text:?} can mean minutes or months; use m for minutes, or d for days"));
         return None;
     }
+    read_period(values, name)
+}
+
+/// Also reads `daily` and the like.
+fn read_period(values: &mut Values, name: &str) -> Option<Duration> {
     let words = [("hourly", "1h"), ("daily", "1d"), ("weekly", "1w")];
     values.parse(name, |text| {
         let word: String = parse_list(text).concat().trim_start_matches('@').to_ascii_lowercase();
