@@ -81,3 +81,22 @@ step_from_git() {
     cargo build --quiet --manifest-path "$outside/from-git/Cargo.toml"
     refuses_a_bucket "$CARGO_TARGET_DIR/debug/readme-counter"
 }
+
+# Users don't get our lock file, and `cargo add` demands the newest version of a crate, with its default features.
+step_newest_dependencies() {
+    cached "$scratch/repository" create_repository
+    local root=$outside/newest repository=file://$outside/raft-actor
+    local manifest=(--quiet --manifest-path "$root/Cargo.toml")
+    rm -rf "$root"
+    create_readme_project "$root" "git = \"$repository\""
+    rm "$root/Cargo.lock"
+    cargo add "${manifest[@]}" actix-http actix-web ureq
+    cargo add "${manifest[@]}" --git "$repository" raftctl
+    cargo tree "${manifest[@]}" --depth 1
+    # In the usual directory, this `raftctl` would replace that of the workspace.
+    local target=$CARGO_TARGET_DIR/newest
+    cargo build "${manifest[@]}" --target-dir "$target" --package readme-counter --package raftctl
+    need_program ip iproute2
+    README_PROGRAM=$target/debug/readme-counter README_RAFTCTL=$target/debug/raftctl \
+        in_pool 'test(the_program_of_the_readme)'
+}

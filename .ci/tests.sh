@@ -1,21 +1,17 @@
-# The steps that run tests. Together, `tests` and `slow_tests` run all but those of five release steps.
+# The steps that run tests. Together, `quick_tests` and `slow_tests` run all but those of four release steps.
 
 # What the README's command omits.
 slow_targets=(--test slow --test docs --bin template)
 older_upgrades='test(long::upgrade::older_releases::)'
 shrinking='test(long::simulate::)'
 other_languages='test(other_languages::)'
-# A full run selects these tests, and `long_tests` selects the rest. Both omit `in_own_steps`.
-# `long_tests` does not set `RELEASES`, so it cannot run tests that need the programs of an earlier release.
-in_full_run='not binary(slow) or package(raft-torture) or package(raft-net-http)
-    or test(/^(stored_data|first_release|interface|long::upgrade)::/)'
 # Each takes minutes, and a shorter test in another step covers the same feature in another form of state.
-longest='test(a_sharded_rolling_upgrade_loses_no_write) or test(a_cloned_state_survives_failing_system_calls)
+under_load='test(a_sharded_rolling_upgrade_loses_no_write) or test(a_cloned_state_survives_failing_system_calls)
     or test(a_panic_fails_only_its_command_in_a_) or test(scheduled_backups::links::)
     or test(lost_disks_heal_during_a_sharded_rolling_upgrade) or test(each_sharded_node_heals_under_load)
     or test(a_rolling_upgrade_loses_no_write) or test(a_store_survives_crashes_and_a_lost_disk)
     or test(a_plain_state_survives_asymmetric_partitions) or test(three_machines_grow_to_six)'
-in_own_steps="$older_upgrades or $shrinking or $other_languages or $longest"
+in_own_steps="$older_upgrades or $shrinking or $other_languages or $under_load"
 
 # Like `cargo test`, but fails if the arguments select no test.
 cargo_test() {
@@ -45,7 +41,7 @@ resolved_features() {
 }
 
 # Runs exactly what the README tells its readers to run.
-step_tests() {
+step_quick_tests() {
     local command
     command=$(awk '/<!-- test command -->/ { inside = 1; next } inside && /^```/ { fences++; next }
                    inside && fences == 1 { print } fences == 2 { exit }' README.md)
@@ -63,6 +59,12 @@ step_targets() {
     ! grep -vxFf "$scratch/workspace-features" "$scratch/default-features" ||
         fail "--workspace adds features to these crates, so cargo builds them twice; enable those features" \
             "in a default member, too"
+
+    cargo tree --locked --package example-app --edges normal,build --prefix none --format '{p} {f}' |
+        sed 's/ (\*)$//' | grep -vxFf "$scratch/default-features" | cut -d' ' -f1 >"$scratch/rebuilt"
+    ! resolved_features --package actix-web --package rustls | cut -d' ' -f1 | grep -xFf "$scratch/rebuilt" ||
+        fail "the README's two commands give these crates different features, so both compile actix-web or" \
+            "rustls; enable the features of the tests in example-app, too"
 
     local elsewhere=("${separate_workspaces[@]/%\/Cargo.toml}")
     local build=(cargo test --locked --no-run --message-format json-render-diagnostics)
@@ -82,27 +84,21 @@ step_alerts() {
 step_slow_tests() {
     need_program ip iproute2
     need_program strace strace
-    need_releases "$baseline"
-    with_releases in_pool "($in_full_run) and not ($in_own_steps)"
-}
-
-step_long_tests() {
-    need_program ip iproute2
-    need_program strace strace
     need_program haproxy haproxy
     need_program chromedriver chromium chromium-driver
     need_etcd_clients
     need_rclone
-    in_pool "not ($in_full_run or $in_own_steps)"
+    need_releases "$baseline"
+    with_releases in_pool "not ($in_own_steps)"
 }
 
-step_longest_tests() {
+step_load_tests() {
     need_program ip iproute2
     need_program strace strace
     need_rclone
     need_releases "$baseline"
     # These clusters run under load. With less CPU time, nodes miss the fixed timeouts for status and connections.
-    with_releases in_pool "($longest) and not $older_upgrades" "$(nproc)"
+    with_releases in_pool "($under_load) and not $older_upgrades" "$(nproc)"
 }
 
 step_shrinking() {
@@ -183,6 +179,6 @@ step_fuzzers() {
 step_mutants() {
     need_program ip iproute2
     # With `--package`, the dependencies would get other features, and cargo would build them again.
-    cargo build --quiet --workspace --locked --bin mutants --example simulate
+    cargo build --quiet --workspace --locked --profile test --bin mutants --example simulate
     "$CARGO_TARGET_DIR/debug/mutants"
 }

@@ -28,6 +28,30 @@ fn the_program_of_the_readme_has_30_lines_with_snapshots_and_the_dashboard() {
     check_session(&counter, &(session_of(&read("README.md")) + more));
 }
 
+/// `.ci/run newest_dependencies` also sets `README_RAFTCTL`.
+#[test]
+fn the_program_of_the_readme_runs_with_tls() {
+    let session = r#"$ raftctl certs new --cluster 1 --node={1,2,3}=127.0.0.1 >created
+$ export RAFT_CLUSTER_ID=1 RAFT_MEMBERS=1=127.0.0.1:7001,2=127.0.0.1:7002,3=127.0.0.1:7003
+$ own() { printf '%s\n' "node_id=$n" "address='127.0.0.1:700$n'" "data='node$n'" "certs='certs/node-$n'"; }
+$ for n in 1 2 3; do own >node$n.toml; cargo run -- --config node$n.toml >started; done
+$ raftctl --certs certs/operator health --wait 1m
+Node [..] leads. The cluster can lose one node.
+$ add() { (cd certs/client; curl -sS --cacert ca.pem --cert cert.pem --key key.pem -X POST "$1"); }
+$ for n in 1 2 3; do add https://127.0.0.1:700$n/add/14; done
+14
+28
+42
+$ curl -s --cacert certs/client/ca.pem -o refusal -w '%{http_code}\n' -X POST https://127.0.0.1:7001/add/1
+401
+$ raftctl --certs certs/operator backup save counter.backup
+saved counter.backup: [..]
+"#;
+    let counter = std::env::var("README_PROGRAM").unwrap_or(program("counter").to_owned());
+    let raftctl = std::env::var("README_RAFTCTL").unwrap_or(program("raftctl").to_owned());
+    session::check_session(isolated_bash(&counter).env("RAFTCTL", raftctl), session);
+}
+
 #[test]
 fn the_composed_counter_survives_the_loss_of_a_node() {
     let run = |node| format!("$ cargo run {node}\nnode {node} is ready at http://127.0.0.1:700{node}\n");

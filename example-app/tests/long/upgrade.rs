@@ -35,7 +35,8 @@ enum Release {
 
 const V0_1_1: Release = Release::Old("0.1.1");
 const V0_1_2: Release = Release::Old("0.1.2");
-const BASELINE: Release = Release::Old("0.1.3");
+const V0_1_3: Release = Release::Old("0.1.3");
+const BASELINE: Release = Release::Old("0.1.4");
 
 impl Release {
     /// Returns the version that the nodes of this release report.
@@ -430,13 +431,13 @@ fn upgrade_the_service(old: Release) {
 }
 
 #[test]
-#[ignore = "needs earlier releases; run `.ci/run longest_tests`"]
+#[ignore = "needs earlier releases; run `.ci/run load_tests`"]
 fn a_rolling_upgrade_loses_no_write_and_applies_none_twice() {
     upgrade_the_store(BASELINE);
 }
 
 #[test]
-#[ignore = "needs earlier releases; run `.ci/run longest_tests`"]
+#[ignore = "needs earlier releases; run `.ci/run load_tests`"]
 fn a_sharded_rolling_upgrade_loses_no_write_and_applies_none_twice() {
     upgrade_the_shards(&mut Upgrade::start(BASELINE, Application::ShardedStore), Upgrade::run);
 }
@@ -454,7 +455,7 @@ fn lost_disks_heal_during_a_rolling_upgrade() {
 }
 
 #[test]
-#[ignore = "needs earlier releases; run `.ci/run longest_tests`"]
+#[ignore = "needs earlier releases; run `.ci/run load_tests`"]
 fn lost_disks_heal_during_a_sharded_rolling_upgrade() {
     upgrade_the_shards(
         &mut Upgrade::start(BASELINE, Application::ShardedStore),
@@ -464,25 +465,18 @@ fn lost_disks_heal_during_a_sharded_rolling_upgrade() {
 
 #[test]
 #[ignore = "needs earlier releases; run `.ci/run slow_tests`"]
-fn keys_are_refused_until_every_node_has_this_release() {
+fn a_key_protects_its_write_throughout_a_rolling_upgrade() {
     let mut upgrade = Upgrade::start(BASELINE, Application::Counter);
     upgrade.cluster.flags.push("--idempotency-key-lifetime=1h".to_owned());
-    [1, 2].into_iter().for_each(|node| upgrade.restart(node, "TERM", Release::New));
-    for leader in [3, 1] {
-        upgrade.write_with_leader(leader);
-        let url = format!("http://{}/raft/v1/write", upgrade.cluster.address(2));
-        wait_until(TIMEOUT, "a refusal", || {
-            let response = upgrade.cluster.agent.post(&url).header("idempotency-key", "a").send_json(1);
-            let error: Value = response.unwrap().body_mut().read_json().unwrap();
-            assert!(error.is_object(), "the write was applied");
-            error["error"] == "unavailable" && error["message"].to_string().contains("node 3")
-        });
-    }
-    upgrade.write_with_leader(3);
-    upgrade.restart(3, "TERM", Release::New);
-    let sum = upgrade.revisions.len() + 1;
-    for node in upgrade.cluster.nodes() {
-        let key = [("idempotency-key", "a".to_owned())];
-        assert_eq!(upgrade.post(node, "/raft/v1/write", &key, &json!(1)), sum);
+    upgrade.cluster.restart();
+    for upgraded in 0..=3 {
+        if upgraded > 0 {
+            upgrade.restart(upgraded, "TERM", Release::New);
+        }
+        // Each round repeats the earlier keys, and adds one.
+        for (sum, node) in (1..=upgraded + 1).flat_map(|sum| [1, 2, 3].map(|node| (sum, node))) {
+            let key = [("idempotency-key", sum.to_string())];
+            assert_eq!(upgrade.post(node, "/raft/v1/write", &key, &json!(1)), sum);
+        }
     }
 }

@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The nodes of any program, numbered from 1. Dropping this kills them and deletes their files. During a
-/// panic, it also prints the end of each log.
+/// panic, it also prints each log.
 pub struct Processes {
     running: Vec<Option<Process>>,
     /// The host of each node. The default is the loopback address.
@@ -116,15 +116,9 @@ impl Processes {
         wait_until(TIMEOUT, &format!("the log line {words:?}"), || self.log(node).contains(words));
     }
 
-    /// Returns the last lines of each log.
-    pub fn last_log_lines(&self) -> String {
-        let describe = |node| {
-            let log = self.log(node);
-            let lines: Vec<&str> = log.lines().collect();
-            let last = lines[lines.len().saturating_sub(25)..].join("\n");
-            format!("--- the last log lines of node {node}:\n{last}\n")
-        };
-        self.nodes().map(describe).collect()
+    /// Returns the whole log of each node.
+    pub fn logs(&self) -> String {
+        self.nodes().map(|node| format!("--- the log of node {node}:\n{}\n", self.log(node))).collect()
     }
 
     /// Returns the process of a node, unless it is stopped.
@@ -184,7 +178,7 @@ impl Drop for Processes {
     fn drop(&mut self) {
         self.running.fill_with(|| None);
         if thread::panicking() {
-            eprint!("{}", self.last_log_lines());
+            eprint!("{}", self.logs());
         }
     }
 }

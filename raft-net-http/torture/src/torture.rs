@@ -86,7 +86,7 @@ pub fn run(program: &Path, plan: &Plan) -> Result {
     torture.load.stops_writing.store(true, Ordering::Relaxed);
     let result = result.and_then(|()| torture.check_totals()).and_then(|()| torture.check_logs(plan));
     torture.load.stops_reading.store(true, Ordering::Relaxed);
-    result.map_err(|error| format!("{error}\n{}", torture.cluster.processes.last_log_lines()).into())
+    result.map_err(|error| format!("{error}\n{}", torture.cluster.processes.logs()).into())
 }
 
 impl Torture {

@@ -11,8 +11,8 @@ use raft_storage_file::{
 use serde_json::json;
 
 use super::{
-    Application, Release, TIMEOUT, Upgrade, V0_1_1, V0_1_2, await_health, lose_disk, upgrade_the_service,
-    upgrade_the_shards, upgrade_the_store, upgrade_the_store_with,
+    Application, Release, TIMEOUT, Upgrade, V0_1_1, V0_1_2, V0_1_3, await_health, lose_disk,
+    upgrade_the_service, upgrade_the_shards, upgrade_the_store, upgrade_the_store_with,
 };
 use crate::{
     harness::{Cluster, wait_until},
@@ -236,4 +236,54 @@ fn a_downgrade_does_not_bring_back_a_retired_node() {
     cluster.start(1);
     assert!(cluster.wait_for_end(1, TIMEOUT).is_ok_and(|code| code != Some(0)));
     assert!(cluster.log(1).contains("format 2"), "{}", cluster.log(1));
+}
+
+#[test]
+#[ignore = "needs earlier releases; run `.ci/run older_releases`"]
+fn keys_are_refused_until_no_node_runs_0_1_3() {
+    let mut upgrade = Upgrade::start(V0_1_3, Application::Counter);
+    upgrade.cluster.flags.push("--idempotency-key-lifetime=1h".to_owned());
+    [1, 2].into_iter().for_each(|node| upgrade.restart(node, "TERM", Release::New));
+    for leader in [3, 1] {
+        upgrade.write_with_leader(leader);
+        let url = format!("http://{}/raft/v1/write", upgrade.cluster.address(2));
+        wait_until(TIMEOUT, "a refusal", || {
+            let response = upgrade.cluster.agent.post(&url).header("idempotency-key", "a").send_json(1);
+            let error: Value = response.unwrap().body_mut().read_json().unwrap();
+            assert!(error.is_object(), "the write was applied");
+            error["error"] == "unavailable" && error["message"].to_string().contains("node 3")
+        });
+    }
+    upgrade.write_with_leader(3);
+    upgrade.restart(3, "TERM", Release::New);
+    let sum = upgrade.revisions.len() + 1;
+    for node in upgrade.cluster.nodes() {
+        let key = [("idempotency-key", "a".to_owned())];
+        assert_eq!(upgrade.post(node, "/raft/v1/write", &key, &json!(1)), sum);
+    }
+}
+
+#[test]
+#[ignore = "needs earlier releases; run `.ci/run older_releases`"]
+fn a_rolling_upgrade_of_a_service_from_0_1_3_loses_no_write_and_applies_none_twice() {
+    upgrade_the_service(V0_1_3);
+}
+
+#[test]
+#[ignore = "needs earlier releases; run `.ci/run older_releases`"]
+fn a_rolling_upgrade_from_0_1_3_loses_no_write_and_applies_none_twice() {
+    upgrade_the_store(V0_1_3);
+}
+
+#[test]
+#[ignore = "needs earlier releases; run `.ci/run older_releases`"]
+fn a_sharded_rolling_upgrade_from_0_1_3_loses_no_write_and_applies_none_twice() {
+    upgrade_the_shards(&mut Upgrade::start(V0_1_3, Application::ShardedStore), Upgrade::run);
+}
+
+#[test]
+#[ignore = "needs earlier releases; run `.ci/run older_releases`"]
+fn lost_disks_heal_during_a_rolling_upgrade_from_0_1_3() {
+    upgrade_the_store_with(V0_1_3, Upgrade::run_with_lost_disks);
+    upgrade_the_shards(&mut Upgrade::start(V0_1_3, Application::ShardedStore), Upgrade::run_with_lost_disks);
 }

@@ -221,7 +221,7 @@ impl Cluster {
                     continue;
                 }
             };
-            return Err(format!("{problem}\n{}", self.processes.last_log_lines()).into());
+            return Err(format!("{problem}\n{}", self.processes.logs()).into());
         }
     }
 

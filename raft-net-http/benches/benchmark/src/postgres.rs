@@ -69,7 +69,7 @@ impl Postgres {
             }
             thread::sleep(Duration::from_millis(50));
         }
-        Err(format!("PostgreSQL has not started:\n{}", self.0.last_log_lines()).into())
+        Err(format!("PostgreSQL has not started:\n{}", self.0.logs()).into())
     }
 
     async fn connect(&self) -> Result<Client> {
