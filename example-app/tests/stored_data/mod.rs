@@ -8,15 +8,21 @@ mod machines;
 mod orders;
 mod programs;
 mod queues;
+mod retries;
 mod service;
+mod shop;
 mod unknown;
 
-use std::{collections::BTreeMap, path::Path};
+use std::{collections::BTreeMap, fs, path::Path};
 
 use crc_fast::CrcAlgorithm;
+use tempfile::TempDir;
 
-const CHECKSUMS: [(&str, u32); 20] = [
+const CHECKSUMS: [(&str, u32); 23] = [
+    ("fifth-plain", 0xb2b9_147d),
+    ("fifth-shards", 0x0f8b_f72f),
     ("fifth-size", 0x1b0e_e419),
+    ("fifth-tables", 0x84a5_65f2),
     ("first-cluster", 0x4bc6_4448),
     ("first-store", 0xc90e_13e3),
     ("fourth-queues", 0xd2f5_e67a),
@@ -47,7 +53,7 @@ fn checksum(bytes: &[u8]) -> u32 {
 
 fn fixture(name: &str) -> Files {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/stored_data/fixtures/{name}.txt"));
-    let text = std::fs::read_to_string(file).unwrap();
+    let text = fs::read_to_string(file).unwrap();
     let found = (name, checksum(text.as_bytes()));
     assert!(CHECKSUMS.contains(&found), "{found:x?}: a released fixture never changes; add a new one");
     let mut files: Vec<(String, Vec<u8>)> = Vec::new();
@@ -68,6 +74,15 @@ fn fixture(name: &str) -> Files {
         }
     }
     files.into_iter().collect()
+}
+
+fn unpack(files: &Files) -> TempDir {
+    let root = tempfile::tempdir().unwrap();
+    for (path, bytes) in below(files, "/") {
+        let path = root.path().join(path);
+        fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(path, bytes)).unwrap();
+    }
+    root
 }
 
 /// Returns the files in a directory, with paths that are relative to it.

@@ -3,7 +3,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
     time::Duration,
 };
 
@@ -22,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::{sync::mpsc, time::timeout};
 
-use super::{below, fixture, orders};
+use super::{fixture, orders, unpack};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -162,11 +161,8 @@ async fn check<S: 'static, M>(name: &str, builder: fn() -> ServiceBuilder<S, M>)
 where
     M: Queries<Command = Command, Output = Output, Query = (), Answer = Value>,
 {
-    let (files, root) = (fixture(name), tempfile::tempdir().unwrap());
-    for (path, bytes) in below(&files, "/") {
-        let path = root.path().join(path);
-        fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(path, bytes)).unwrap();
-    }
+    let files = fixture(name);
+    let root = unpack(&files);
     let expected: Value = serde_json::from_slice(&files["/expected.json"]).unwrap();
     let [data, backup, export, imported] =
         ["data", "backup", "export", "imported"].map(|name| root.path().join(name).display().to_string());

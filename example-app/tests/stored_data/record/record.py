@@ -20,6 +20,9 @@ def pack(directory):
                 if path.suffix == ".json":
                     out.writelines(f"|{line}\n" for line in path.read_text().splitlines())
                     continue
+                if path.suffix == ".jsonl":
+                    out.writelines(f"|{line}\n0a\n" for line in path.read_text().splitlines())
+                    continue
                 data, done = path.read_bytes(), 0
                 for run in re.finditer(rb"(.)\1{23,}", data, re.S):
                     print(data[done:run.start()].hex(), f"{run[1].hex()}*{len(run[0])}", file=out)

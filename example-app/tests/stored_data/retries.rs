@@ -1,0 +1,150 @@
+//! The formats of release 0.1.4: idempotency keys, skipped commands, named outboxes, exports, and the
+//! capacities and page checksums of the store.
+//!
+//! `record/shop.rs` writes two rounds of requests. Snapshots, backups and exports have only the first one.
+
+use std::{
+    fs,
+    sync::{Arc, Mutex},
+};
+
+use raft_actor::{ClusterId, shards::shard_of};
+use raft_service::FeedEvent;
+use serde_json::json;
+use tracing::instrument::WithSubscriber;
+
+use super::{
+    Files, checksum, fixture, orders,
+    shop::{ACCOUNT, Form, OUTBOXES, SHARDS, STORED_CAPACITIES, Shop, delivered, purchases},
+    unpack,
+};
+
+/// In the shard of this account, only the claim of a key can reveal its reuse.
+const OTHER_ACCOUNT: &str = "ben";
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Source {
+    DataDirectory,
+    LogAlone,
+    Backup,
+    Export,
+}
+
+async fn check_retries(shop: &Shop, files: &Files, round: usize) {
+    for (path, item, stored) in purchases(round) {
+        // This comes before the retry, which would replace a lost key or claim.
+        for account in [OTHER_ACCOUNT, ACCOUNT] {
+            assert_eq!(shop.buy(path, &item, account, "other").await, Err(422), "{item} for {account}");
+        }
+        assert_eq!(shop.buy(path, &item, ACCOUNT, &item).await, stored, "{item}");
+    }
+    // A session compares no commands, and only its stored output can make this one fail.
+    let session = str::from_utf8(&files["/session.json"]).unwrap();
+    assert_eq!(shop.buy_in_session(session, round, "other").await, Err(400));
+}
+
+async fn check_source(mut files: Files, form: Form, source: Source) {
+    println!("opening {source:?}");
+    if source == Source::LogAlone {
+        files.retain(|path, _| !path.ends_with(".snap") && !path.starts_with("/data/store/"));
+    }
+    let root = unpack(&files);
+    let path = |name: &str| root.path().join(name).display().to_string();
+    let mut settings = orders::settings(path("data").as_ref());
+    match source {
+        Source::DataDirectory => form.run_offline(&["replay", &path("data")]),
+        Source::LogAlone => {}
+        Source::Backup => settings.restore = Some(path("backup").into()),
+        Source::Export => {
+            form.run_offline(&["import", &path("export.jsonl"), "--out", &path("imported")]);
+            settings.restore = Some(path("imported").into());
+        }
+    }
+    let rounds = if settings.restore.is_some() { 1 } else { 2 };
+    if settings.restore.is_some() {
+        (settings.data, settings.cluster_id) = (path("restored").into(), ClusterId(2));
+    }
+    let received = Arc::new(Mutex::new([Vec::new(), Vec::new()]));
+    let shared = received.clone();
+    let shop = Shop::start(form, settings, move |outbox, event: FeedEvent<String>| {
+        let (events, event) = (&mut shared.lock().unwrap()[outbox], (event.idempotency_key(), event.value));
+        // Delivery is at least once.
+        if !events.contains(&event) {
+            events.push(event);
+        }
+        Ok(())
+    })
+    .await;
+
+    let items = &["tea-1", "pot-1", "erased-1", "tea-2", "pot-2", "erased-2"][..3 * rounds];
+    assert_eq!(shop.wait_for(|_| true).await.items, items);
+    for round in 1..=rounds {
+        check_retries(&shop, &files, round).await;
+    }
+    // The key of the refused write is free, this build does not panic, and no retry has taken a number.
+    assert_eq!(shop.buy("/buy", "refused", ACCOUNT, "poison").await, Ok(json!([items.len() + 1, "poison"])));
+
+    for (outbox, name) in OUTBOXES.into_iter().enumerate() {
+        // The new event follows all recorded ones.
+        let events = || received.lock().unwrap()[outbox].clone();
+        shop.wait_for(|_| events().iter().any(|it| it.1 == "poison")).await;
+        let (keys, values): (Vec<_>, Vec<_>) = events().into_iter().take_while(|it| it.1 != "poison").unzip();
+        assert_eq!(values, items[delivered(rounds)[outbox]..], "{name}");
+        let waiting = &files[&format!("/waiting-{name}-{rounds}.json")];
+        assert_eq!(keys, serde_json::from_slice::<Vec<String>>(waiting).unwrap());
+        // The log lacks a capacity that the recorder has only declared.
+        if (source, name) != (Source::LogAlone, "charges") {
+            shop.wait_for(|it| it.room[outbox] == STORED_CAPACITIES[outbox]).await;
+        }
+    }
+    shop.shutdown.await;
+}
+
+async fn check(name: &str, form: Form) {
+    let _ = tracing_subscriber::fmt().with_test_writer().try_init();
+    for source in [Source::DataDirectory, Source::LogAlone, Source::Backup, Source::Export] {
+        check_source(fixture(name), form, source).await;
+    }
+}
+
+#[actix_web::test]
+async fn a_plain_state_keeps_its_keys_its_skips_and_its_named_outboxes() {
+    check("fifth-plain", Form::Plain).await;
+}
+
+#[actix_web::test]
+async fn the_store_keeps_its_keys_its_skips_and_its_named_outboxes() {
+    check("fifth-tables", Form::Tables).await;
+}
+
+#[actix_web::test]
+async fn shards_keep_their_keys_their_skips_and_their_named_outboxes() {
+    assert_ne!(shard_of(ACCOUNT.as_bytes(), SHARDS), shard_of(OTHER_ACCOUNT.as_bytes(), SHARDS));
+    check("fifth-shards", Form::Shards).await;
+}
+
+/// A store also opens if it rejects its checksums, so only a log message shows the difference.
+async fn verifies_whole_database(files: &Files) -> bool {
+    let root = unpack(files);
+    let (settings, log) = (orders::settings(&root.path().join("data")), root.path().join("messages"));
+    let subscriber = tracing_subscriber::fmt().with_writer(fs::File::create(&log).unwrap()).finish();
+    let shop = Shop::start(Form::Tables, settings, |_, _| Ok(())).with_subscriber(subscriber).await;
+    assert_eq!(shop.wait_for(|_| true).await.items.len(), 6);
+    shop.shutdown.await;
+    fs::read_to_string(log).unwrap().contains("reading the whole database")
+}
+
+#[actix_web::test]
+async fn the_store_checks_its_pages_against_the_stored_checksums() {
+    let _ = tracing_subscriber::fmt().with_test_writer().try_init();
+    let mut files = fixture("fifth-tables");
+    assert!(!verifies_whole_database(&files).await);
+
+    // The sector stays valid, but has a wrong checksum for each page.
+    let (pages, own) = files.get_mut("/data/store/checksums").unwrap()[512..1024].split_at_mut(508);
+    let sector_checksum = |pages: &[u8]| checksum(&[&1_u64.to_le_bytes(), pages].concat()).to_le_bytes();
+    assert_eq!(own, sector_checksum(pages));
+    pages.fill(7);
+    own.copy_from_slice(&sector_checksum(pages));
+    assert!(verifies_whole_database(&files).await);
+}
