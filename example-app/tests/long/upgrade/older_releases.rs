@@ -8,7 +8,7 @@ use raft_storage_file::{
     convert::{Direction, convert},
     disk::RealDisk,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{
     Application, Release, TIMEOUT, Upgrade, V0_1_1, V0_1_2, V0_1_3, await_health, lose_disk,
