@@ -14,25 +14,39 @@ pub(super) struct Trend {
     peaks: VecDeque<u64>,
     delivered: Option<u64>,
     is_full: bool,
+    /// The highest peak since then, and the number of measurements after it was last reached.
+    highest: u64,
+    since_highest: u64,
+    /// The most measurements after which that peak has returned. A periodic producer makes this its period.
+    period: u64,
 }
 
 impl Trend {
     /// Adds a measurement. `delivered` is the number of the last delivered event.
     pub(super) fn record(&mut self, waiting: u64, delivered: u64, capacity: u64) {
         let gone = self.delivered.replace(delivered).map_or(0, |before| delivered.saturating_sub(before));
-        self.is_full = waiting >= capacity;
-        self.peaks.push_back(capacity.min(waiting + gone));
         if waiting < capacity.div_ceil(2) {
-            self.peaks.clear();
-        } else if self.peaks.len() > PEAKS_MAX {
+            *self = Trend { delivered: self.delivered, ..Trend::default() };
+            return;
+        }
+        let peak = capacity.min(waiting + gone);
+        self.is_full = waiting >= capacity;
+        self.peaks.push_back(peak);
+        if self.peaks.len() > PEAKS_MAX {
             self.peaks.pop_front();
+        }
+        if peak >= self.highest {
+            (self.highest, self.period, self.since_highest) = (peak, self.period.max(self.since_highest), 0);
+        } else {
+            self.since_highest += 1;
         }
     }
 
-    /// Returns whether the outbox is full, or has reached its highest peak in the last third of the time.
     pub(super) fn is_congested(&self) -> bool {
         let recent = self.peaks.iter().rev().take(self.peaks.len() / 3);
-        self.is_full || self.peaks.len() >= PEAKS_MIN && recent.max() == self.peaks.iter().max()
+        let is_falling = recent.max() < self.peaks.iter().max();
+        let may_refill = self.since_highest < self.period * 3 / 2;
+        self.is_full || self.peaks.len() >= PEAKS_MIN && (!is_falling || may_refill)
     }
 }
 
@@ -74,6 +88,12 @@ mod tests {
     #[test]
     fn an_outbox_that_fills_between_the_measurements_stays_congested() {
         assert_eq!(congested(|second| (1000, 1 + second)), Vec::from_iter(5..60));
+    }
+
+    #[test]
+    fn an_outbox_that_refills_periodically_stays_congested_between_its_batches() {
+        let flow = |second| (if second % 25 == 0 { 1000 } else { 0 }, 5);
+        assert_eq!(congested(flow), Vec::from_iter(25..60));
     }
 
     #[test]
