@@ -144,7 +144,7 @@ pub fn command_line() -> Command {
                 .about("Check that every group is writable with all its voters, and there is no alarm")
                 .arg(switch("ignore-warnings", "Succeed despite warnings, such as an expiring certificate"))
                 .arg(switch("all-members", "Also fail if a learner or a spare is down, or has a problem"))
-                .arg(wait.help("Wait this long, such as 5m, for a healthy cluster and its stopped voters")),
+                .arg(wait.help("Wait up to this long, such as 5m, for a healthy cluster without lent votes")),
         )
         .subcommand(member_command())
         .subcommand(resize::command())

@@ -89,6 +89,18 @@ impl Judged {
         Ok(Judged::all((overview, health)))
     }
 
+    /// Fails the verdict while a voter has lent its vote, or a rolling restart would stop the next node.
+    fn awaiting_lenders(mut self) -> Judged {
+        if !self.health.stand_ins.is_empty() {
+            (self.health.is_healthy, self.health.is_working) = (false, false);
+            match &mut self.report {
+                Report::One(cluster) => cluster.is_healthy = false,
+                Report::All(overview) => overview.is_healthy = false,
+            }
+        }
+        self
+    }
+
     fn print_problems(&self, out: &mut dyn Write) -> Result<(), Failure> {
         for problem in &self.health.problems {
             writeln!(out, "{}", printable(&problem.message))?;
@@ -208,10 +220,8 @@ pub(crate) fn check(
 ) -> Result<(), Failure> {
     let start = Instant::now();
     loop {
-        let cluster = Judged::of(operator);
-        // A script for a rolling restart stops the next node after this wait.
-        let awaits_voter = wait.is_some() && cluster.as_ref().is_ok_and(|it| !it.health.stand_ins.is_empty());
-        let is_healthy = !awaits_voter && cluster.as_ref().is_ok_and(|it| demands.are_met(it));
+        let cluster = Judged::of(operator).map(|it| if wait.is_some() { it.awaiting_lenders() } else { it });
+        let is_healthy = cluster.as_ref().is_ok_and(|it| demands.are_met(it));
         if is_healthy || wait.is_none_or(|wait| start.elapsed() >= wait) {
             let cluster = cluster.or_else(|error| Judged::without_group(operator, error))?;
             let printed = match json {
