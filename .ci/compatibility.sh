@@ -133,7 +133,7 @@ compare_apis() {
 # with_releases COMMAND...: tells the upgrade tests where the programs are.
 with_releases() {
     # The name of the link selects one of the book's programs. cargo builds them for the slow tests of `docs`.
-    ln -sf "$(realpath -m "$CARGO_TARGET_DIR/debug/programs" [0.1.4]="example-app raftctl programs")" "$scratch/counter"
+    ln -sf "$(realpath -m "$CARGO_TARGET_DIR/debug/programs")" "$scratch/counter"
     RELEASES=$released COUNTER=$scratch/counter "$@"
 }
 
