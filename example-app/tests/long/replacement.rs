@@ -70,7 +70,8 @@ fn all_machines_are_replaced_and_the_cluster_scales_up_and_down() {
     let mut cluster = start("serve", "");
     let load = Load::start(&cluster.addresses(), 3, Duration::from_millis(10));
     replace_all(&mut cluster, || load.wait_for_writes(20));
-    await_health(&cluster);
+    // `health --wait` would wait for the old nodes, which are still members.
+    wait_until(TIMEOUT, "health", || health(&cluster).0);
     let voters =
         |cluster: &Cluster| Vec::from_iter(cluster.status(5).unwrap().members.voters.iter().map(|it| it.0));
     assert_eq!(voters(&cluster), [4, 5, 6]);

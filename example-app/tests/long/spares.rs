@@ -96,6 +96,10 @@ fn health_waits_for_a_voter_that_has_lent_its_vote() {
         for command in ["health --wait 1s", "health --wait 1s --ignore-warnings"] {
             assert_eq!(through(&cluster.address(1), command).unwrap_err().0, 10, "{command}");
         }
+        let (line, mut out) =
+            (format!("raftctl --node {} health --wait 1s --json", cluster.address(1)), Vec::new());
+        raftctl::commands::run(line.split(' ').map(Into::into), &mut out).unwrap_err();
+        assert_eq!(serde_json::from_slice::<serde_json::Value>(&out).unwrap()["is_healthy"], false);
         assert!(repeat(&cluster, "health").contains("Node 3 has lent its vote to node 4"));
         match returns {
             true => cluster.start(3),
