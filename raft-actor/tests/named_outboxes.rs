@@ -100,7 +100,7 @@ fn a_backlog_fails_health_only_while_it_does_not_drain() {
         for _ in 0..20 {
             assert_eq!(alarms_after(7).await, ["outbox_backlog"]);
         }
-        cluster.sleep(Duration::from_secs(40)).await;
+        cluster.sleep(Duration::from_secs(12)).await;
         assert_eq!(alarms_after(0).await, [""; 0]);
         assert!(node.status().await.outboxes["mails"].full_percent > 50);
         cluster.shutdown().await;

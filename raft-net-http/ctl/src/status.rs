@@ -89,7 +89,7 @@ impl Judged {
         Ok(Judged::all((overview, health)))
     }
 
-    /// Fails the verdict while a voter has lent its vote, or a rolling restart would stop the next node.
+    /// Fails the verdict while a voter has lent its vote. Otherwise, a script would stop the next node.
     fn awaiting_lenders(mut self) -> Judged {
         if !self.health.stand_ins.is_empty() {
             (self.health.is_healthy, self.health.is_working) = (false, false);

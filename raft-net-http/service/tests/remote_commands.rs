@@ -67,9 +67,9 @@ macro_rules! contact {
 }
 
 contact! {
-    name first_name last_name nickname title company department email second_email phone mobile fax street city
-    region postal_code country website birthday language time_zone manager assistant source owner status notes
-    created_at updated_at external_id
+    name first_name last_name nickname title company department email second_email phone mobile fax street
+    city region postal_code country website birthday language time_zone manager assistant source owner status
+    notes created_at updated_at external_id
 }
 
 #[derive(Clone, Serialize, Deserialize)]

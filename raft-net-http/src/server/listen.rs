@@ -118,8 +118,8 @@ impl Listen {
         self
     }
 
-    /// Sets the maximum size of a request body, in bytes. Its decoded values may need 64 times as much memory.
-    /// Default: 2 MiB.
+    /// Sets the maximum size of a request body, in bytes. Its decoded values may need 64 times as much
+    /// memory. Default: 2 MiB.
     pub fn with_body_bytes_max(mut self, bytes: usize) -> Listen {
         self.body_bytes_max = bytes;
         self

@@ -14,10 +14,9 @@ pub(super) struct Trend {
     peaks: VecDeque<u64>,
     delivered: Option<u64>,
     is_full: bool,
-    /// The highest peak since then, and the number of measurements after it was last reached.
-    highest: u64,
-    since_highest: u64,
-    /// The most measurements after which that peak has returned. A periodic producer makes this its period.
+    /// The number of measurements since a peak has reached the capacity.
+    since_full: Option<u64>,
+    /// The most measurements between two such peaks. A periodic producer refills the outbox this often.
     period: u64,
 }
 
@@ -35,17 +34,17 @@ impl Trend {
         if self.peaks.len() > PEAKS_MAX {
             self.peaks.pop_front();
         }
-        if peak >= self.highest {
-            (self.highest, self.period, self.since_highest) = (peak, self.period.max(self.since_highest), 0);
-        } else {
-            self.since_highest += 1;
+        if peak == capacity {
+            self.period = self.period.max(self.since_full.replace(0).unwrap_or(0));
+        } else if let Some(count) = &mut self.since_full {
+            *count += 1;
         }
     }
 
     pub(super) fn is_congested(&self) -> bool {
         let recent = self.peaks.iter().rev().take(self.peaks.len() / 3);
         let is_falling = recent.max() < self.peaks.iter().max();
-        let may_refill = self.since_highest < self.period * 3 / 2;
+        let may_refill = self.since_full.is_some_and(|count| count < self.period * 3 / 2);
         self.is_full || self.peaks.len() >= PEAKS_MIN && (!is_falling || may_refill)
     }
 }
