@@ -89,3 +89,14 @@ fn every_node_takes_a_snapshot() {
     let snapshots = nodes.operator(1).take_snapshots().expect("node 1 answers");
     assert!(snapshots.taken.len() == 2 && snapshots.failed[&NodeId(3)].contains("nothing listens"));
 }
+
+#[test]
+fn a_node_that_is_no_member_refuses_a_purge() {
+    let mut nodes = Nodes::start(1, 1);
+    nodes.run(2, Queue::default());
+    let error = nodes.operator(2).purge().expect_err("node 2 has not joined");
+    assert!(
+        matches!(&error, ClientError::Refused { message, .. } if message.contains("node 2 is not a member")),
+        "{error}"
+    );
+}

@@ -95,3 +95,15 @@ fn only_a_request_for_words_gets_the_overview_of_the_dashboard() {
     assert_eq!((&words["groups"][1], &words["shards"]), (&second, &serde_json::Value::Null));
     assert!(get("/raft/").contains("overview.js") && get("/raft/?group=1").contains("page.js"));
 }
+
+#[test]
+fn a_purge_covers_the_nodes_of_all_groups() {
+    let mut nodes = Nodes::start_groups(3, 0, &[&[2], &[3]]);
+    nodes.run_group(1, 0, &[1], Queue::default());
+    nodes.wait_for_groups(|overview| overview.is_healthy && overview.group_count == 3);
+    nodes.stop(3);
+    let result = nodes.operator(1).purge().unwrap();
+    // `MemoryLog` lacks `erase`, so the running nodes fail at their last step.
+    let outcomes = result.failed.iter().map(|(node, reason)| (node.0, reason.contains("cannot erase")));
+    assert_eq!(Vec::from_iter(outcomes), [(1, true), (2, true), (3, false)], "{result:?}");
+}

@@ -32,8 +32,21 @@ const DEPTH_MAX: u32 = 4;
 pub(crate) async fn purge(mut target: Target) -> Answer<Purged> {
     let process = &target.shared.process;
     // Every node of a sharded cluster is a member of this group.
-    target.group = target.group.filter(|_| !process.is_sharded()).or(process.groups().map(|_| MAP_GROUP));
-    let NodeStatus { leader, members, .. } = target.member().await?;
+    target.group = process.is_sharded().then_some(MAP_GROUP).or(target.group);
+    let (id, leader, members) = if process.groups().is_some() && target.group.is_none() {
+        let nodes = target.shared.survey(None).await.overview().state.nodes.into_iter();
+        // A silent node may run groups that no other node knows.
+        let nodes = nodes.filter(|(_, it)| it.groups > 0 || it.error.is_some());
+        let addresses = nodes.map(|(node, it)| (node, it.address)).collect();
+        (process.id(), None, Members { addresses, ..Members::default() })
+    } else {
+        let NodeStatus { id, leader, members, .. } = target.member().await?;
+        (id, leader, members)
+    };
+    if !members.addresses.contains_key(&id) {
+        let problem = format!("node {id} is not a member, so nothing was purged; send the purge to a member");
+        return Err(ApiError::new(ErrorKind::Conflict, problem).into());
+    }
     let mut nodes = Vec::from_iter(members.addresses.keys().copied());
     nodes.sort_by_key(|node| Some(*node) == leader);
     let mut answer = Purged::default();
