@@ -129,15 +129,27 @@ async fn other_groups(
 /// deletes them.
 async fn check_nothing_is_aside(process: &Process) -> Result<(), ApiError> {
     let Some(data) = process.resources.data().map(Path::to_owned) else { return Ok(()) };
-    let found = web::block(move || [put_aside(&data, DEPTH_MAX), set_aside_beside(&data)].concat()).await;
-    let found = found.map_err(|error| ApiError::new(ErrorKind::Unavailable, error.to_string()))?;
-    let Some(first) = found.first() else { return Ok(()) };
-    let problem = format!(
-        "a repair has put files aside, such as {}; once the node votes again, delete each `*.damaged-*` and \
-         `*.set-aside-*` of its data directory",
-        first.display()
-    );
-    Err(ApiError::new(ErrorKind::Conflict, problem))
+    let problem = web::block(move || describe_leftover(&data)).await;
+    let problem = problem.map_err(|error| ApiError::new(ErrorKind::Unavailable, error.to_string()))?;
+    problem.map_or(Ok(()), |problem| Err(ApiError::new(ErrorKind::Conflict, problem)))
+}
+
+fn describe_leftover(data: &Path) -> Option<String> {
+    if let Some(first) = [put_aside(data, DEPTH_MAX), set_aside_beside(data)].concat().first() {
+        return Some(format!(
+            "a repair has put files aside, such as {}; once the node votes again, delete each `*.damaged-*` \
+             and `*.set-aside-*` of its data directory",
+            first.display()
+        ));
+    }
+    let is_download =
+        |name: &str| name.starts_with(".restore-") && (name.ends_with(".backup") || name.ends_with(".part"));
+    let download =
+        fs::read_dir(data).ok()?.flatten().find(|it| is_download(&it.file_name().to_string_lossy()))?;
+    Some(format!(
+        "it has the downloaded backup {}; restart the node without the setting `restore` to delete it",
+        download.path().display()
+    ))
 }
 
 /// Returns the earlier data directories that `raft-storage set-aside` has renamed.
@@ -162,4 +174,21 @@ fn put_aside(directory: &Path, depth: u32) -> Vec<PathBuf> {
         }
     }
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_downloaded_backup_is_a_leftover() {
+        for (name, is_leftover) in
+            [(".restore-0a1b2c3d.backup", true), (".restore-download.part", true), (".restore-notes", false)]
+        {
+            let data = tempfile::tempdir().unwrap();
+            fs::write(data.path().join(name), "").unwrap();
+            let problem = describe_leftover(data.path());
+            assert_eq!(problem.map(|it| it.contains(name)), is_leftover.then_some(true), "{name}");
+        }
+    }
 }
