@@ -174,7 +174,7 @@ impl Schedule {
 
     /// Returns the backup of the current interval, and saves it first if there is none. Then deletes old
     /// ones, and also returns the result of that. Unless this node has written that backup, it deletes only
-    /// its own, so that one wrong `backup_keep` does not shorten the history at once.
+    /// its own, so a wrong `backup_keep` spares those of other nodes until this node saves a backup.
     fn attempt(
         &self,
         destination: &dyn Destination,
