@@ -60,6 +60,15 @@ pub(crate) fn create(flags: &ArgMatches, json: bool, out: &mut dyn Write) -> Res
     let folder = flags.get_one::<PathBuf>("folder").cloned().unwrap_or_default();
     let valid_for = 86_400 * Duration::from_secs(flags.get_one::<u32>("days").copied().unwrap_or(1).into());
     let before = contents(&folder);
+    if matches!(folder.join("authority/ca.pem").try_exists(), Ok(false))
+        && before.keys().any(|it| is_issued(it))
+    {
+        return Err(Failure::Refused(format!(
+            "{} has certificates, but their CA is missing; put the directory `authority` back, or name \
+             another directory to create a new CA",
+            folder.display()
+        )));
+    }
     let created = certificates::create_for(valid_for, &folder, cluster, &nodes);
     let created = created.map_err(|error| match Failure::Refused(error.to_string()) {
         failure if contents(&folder) == before => failure,
@@ -94,6 +103,12 @@ fn host_of(text: &str) -> Result<String, Failure> {
     let address: Address =
         Address::parse_endpoint(text).map_err(|error| Failure::Refused(format!("--node: {error}")))?;
     Ok(address.host().to_owned())
+}
+
+/// Returns whether a file is in the directory of a node or a role.
+fn is_issued(file: &Path) -> bool {
+    let holder = file.parent().and_then(Path::file_name).and_then(|name| name.to_str());
+    holder.is_some_and(|it| it.starts_with("node-") || matches!(it, "operator" | "client" | "viewer"))
 }
 
 /// Returns the files in the directories of all holders.

@@ -109,6 +109,22 @@ fn certs_new_says_when_the_ca_shortens_the_validity() {
 }
 
 #[test]
+fn certs_new_creates_no_second_ca() {
+    let directory = tempfile::tempdir().unwrap();
+    let [certs, authority, safe, key] =
+        ["certs", "certs/authority", "safe", "certs/operator/key.pem"].map(|it| directory.path().join(it));
+    let command = ["certs", "new", certs.to_str().unwrap(), "--cluster", "1", "--node", "1=a"];
+    run("", &command).unwrap();
+    let before = fs::read(&key).unwrap();
+    fs::rename(&authority, &safe).unwrap();
+    let (code, error) = failure("", &command);
+    assert!(code == 1 && error.contains("their CA is missing"), "{error}");
+    assert!(!authority.exists() && fs::read(&key).unwrap() == before);
+    fs::rename(&safe, &authority).unwrap();
+    run("", &command).unwrap();
+}
+
+#[test]
 fn certs_new_prints_json() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().to_str().unwrap();
