@@ -140,12 +140,26 @@ fn delete(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Returns whether a process holds a storage's lock in this directory or below it.
+fn is_in_use(directory: &Path) -> bool {
+    let lock = fs::File::open(directory.join("LOCK"));
+    let mut entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    lock.is_ok_and(|file| matches!(file.try_lock_shared(), Err(fs::TryLockError::WouldBlock)))
+        || entries.any(|it| it.file_type().is_ok_and(|kind| kind.is_dir()) && is_in_use(&it.path()))
+}
+
 /// Runs the nodes until this process receives a signal to stop.
 ///
 /// # Errors
 ///
-/// The program can't start, or a node did not stop cleanly.
+/// The program can't start, `--fresh` finds a running node, or a node did not stop cleanly.
 pub fn run(plan: &Plan) -> Result<(), Failure> {
+    if plan.fresh
+        && let Some(used) = (1..=plan.nodes).map(|node| plan.directory(node)).find(|it| is_in_use(it))
+    {
+        let problem = format!("--fresh cannot delete {} while its node runs; stop it first", used.display());
+        return Err(Failure::Refused(problem));
+    }
     let refused = |error: io::Error| Failure::Refused(error.to_string());
     let signals = count_signals().map_err(refused)?;
     let mut children = Vec::new();

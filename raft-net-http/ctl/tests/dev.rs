@@ -108,3 +108,20 @@ fn a_fresh_start_deletes_everything_but_lost_and_found() {
     command.args(["--", env!("CARGO_BIN_EXE_raftctl"), "--version"]).output().unwrap();
     assert!(log.join("lost+found").exists() && !log.join("META").exists());
 }
+
+#[test]
+fn a_fresh_start_deletes_nothing_while_a_node_runs() {
+    let data = tempfile::tempdir().unwrap();
+    let locks = ["node1/raft/LOCK", "node2/raft/LOCK"].map(|it| data.path().join(it));
+    let [_, running] = locks.each_ref().map(|path| {
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::File::create(path).unwrap()
+    });
+    running.lock().unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_raftctl"));
+    command.args(["dev", "--nodes", "2", "--fresh", "--no-restart", "--data"]).arg(data.path());
+    command.args(["--port", &reserve_consecutive(2).port().to_string()]);
+    let output = command.args(["--", env!("CARGO_BIN_EXE_raftctl"), "--version"]).output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stderr).contains("node2 while its node runs"), "{output:?}");
+    assert!(output.status.code() == Some(1) && locks.iter().all(|it| it.exists()));
+}
