@@ -5,7 +5,7 @@ mod missing;
 mod part;
 
 use std::{
-    fs::File,
+    fs::{self, File},
     io::{self, BufReader, IsTerminal, Read, Seek, Write},
     os::fd::AsFd,
     path::{Path, PathBuf},
@@ -31,6 +31,7 @@ use crate::{
     flags::{group, parent, switch},
     meter::Meter,
     status::{divergences, print_json},
+    terminal::note,
 };
 
 /// How much to write between two flushes. If a node uses the same disk, a large flush would delay its writes.
@@ -216,13 +217,39 @@ fn save(
             return Ok(Saved { replaced: Some(false), ..saved });
         }
     };
-    part.file.rewind().and_then(|()| verify(read(&part.file)?)).map_err(|error| unusable(file, &error))?;
+    let backup =
+        part.file.rewind().and_then(|()| read(&part.file)).map_err(|error| unusable(file, &error))?;
+    let header: Header = backup.header().clone();
+    verify(backup).map_err(|error| unusable(file, &error))?;
     let (folder, replaced): (&Path, bool) = (folder_of(&path), path.exists());
+    keep_unless_superseded(&path, &header, json).map_err(failed)?;
     part.persist(folder, &path).map_err(failed)?;
     File::open(folder)
         .and_then(|folder| folder.sync_all())
         .map_err(|error| failed(error).after("the backup has its name, but a power failure can undo that"))?;
     Ok(Saved { replaced: Some(replaced), ..saved })
+}
+
+/// Gives the backup at `path` another name if it is newer than `new`, or of another cluster.
+fn keep_unless_superseded(path: &Path, new: &Header, json: bool) -> io::Result<()> {
+    let Ok(old) = File::open(path).and_then(read).map(|it| it.header().clone()) else { return Ok(()) };
+    let (theirs, ours) = (&old.snapshot.membership, &new.snapshot.membership);
+    // Clusters can have the same id and members, but they share no data directory.
+    let known = Vec::from_iter(theirs.nodes().filter(|it| theirs.incarnation(*it) != 0));
+    let is_related =
+        known.is_empty() || known.iter().any(|it| theirs.incarnation(*it) == ours.incarnation(*it));
+    let what: &str =
+        match is_related && old.cluster_id == new.cluster_id && theirs.genesis() == ours.genesis() {
+            true if old.snapshot.last.index <= new.snapshot.last.index => return Ok(()),
+            true => "a newer backup",
+            false => "a backup of another cluster or group",
+        };
+    let mut names = (1..u32::MAX).map(|number| path.with_added_extension(format!("kept-{number}")));
+    let kept: PathBuf = names.find(|it| !it.exists()).ok_or(io::ErrorKind::AlreadyExists)?;
+    // A hard link keeps the replacement atomic, but some file systems have none.
+    fs::hard_link(path, &kept).or_else(|_| fs::rename(path, &kept))?;
+    note(&format!("warning: {} held {what}, which stays as {}", path.display(), kept.display()), json);
+    Ok(())
 }
 
 /// Reads a backup to its end.

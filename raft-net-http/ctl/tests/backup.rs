@@ -1,6 +1,11 @@
 //! The commands for backups.
 
-use std::{fs, os::unix::fs::PermissionsExt};
+use std::{fs, os::unix::fs::PermissionsExt, process::Command};
+
+use raft_actor::{
+    NodeId,
+    backup::{BackupReader, Header, Totals},
+};
 
 use crate::{run, support::Nodes};
 
@@ -66,4 +71,36 @@ fn a_backup_says_that_it_replaces_a_file_and_never_replaces_a_special_one() {
     assert!(save("backup", &[]).unwrap().contains("has replaced the earlier file"));
     let _socket = std::os::unix::net::UnixListener::bind(directory.path().join("socket")).unwrap();
     assert!(save("socket", &[]).unwrap_err().to_string().ends_with("it is not a regular file"));
+}
+
+#[test]
+fn a_newer_backup_or_one_of_another_cluster_is_kept() {
+    let (nodes, directory) = (Nodes::start(1, 0), tempfile::tempdir().unwrap());
+    let file = directory.path().join("backup");
+    let save = || {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_raftctl"));
+        let output =
+            command.args(["--node", &nodes.address(1), "backup", "save"]).arg(&file).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+    let changes: [fn(&mut Header); 4] = [
+        |it| it.snapshot.last.index.0 += 100,
+        |it| it.cluster_id.0 += 1,
+        |it| *it.snapshot.membership = it.snapshot.membership.clone().with_genesis(9),
+        |it| *it.snapshot.membership = it.snapshot.membership.clone().with_incarnation(NodeId(1), 9),
+    ];
+    save();
+    for (number, change) in (1..).zip(changes) {
+        let mut header = BackupReader::new(fs::File::open(&file).unwrap()).unwrap().header().clone();
+        change(&mut header);
+        let footer = Totals::default().footer().encode(header.snapshot.id);
+        let old = [header.encode().unwrap(), footer.to_vec()].concat();
+        fs::write(&file, &old).unwrap();
+        let (warning, kept) = (save(), format!("backup.kept-{number}"));
+        assert!(warning.contains(&kept), "{kept}: {warning}");
+        assert_eq!(fs::read(directory.path().join(kept)).unwrap(), old);
+    }
+    save();
+    assert_eq!(fs::read_dir(&directory).unwrap().count(), 5, "a superseded backup is replaced");
 }
