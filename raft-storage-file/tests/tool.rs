@@ -302,9 +302,27 @@ fn skip_command_needs_a_confirmation_and_an_index_after_the_snapshot() {
     assert_eq!(run(&["verify"], &node).status.code(), Some(0));
     assert!(text_of(&run(&["dump"], &node)).contains("5@1 no-op"), "{}", text_of(&run(&["dump"], &node)));
 
-    let covered = run(&["skip-command", "--index", "2", "--yes"], &node);
-    assert_eq!(covered.status.code(), Some(3), "{}", text_of(&covered));
-    assert!(text_of(&covered).contains("a snapshot covers all entries up to 2"), "{}", text_of(&covered));
+    for directory in [node.join("raft"), node] {
+        let covered = run(&["skip-command", "--index", "2", "--yes"], &directory);
+        assert_eq!(covered.status.code(), Some(3), "{}", text_of(&covered));
+        assert!(text_of(&covered).contains("a snapshot covers all entries up to 2"), "{}", text_of(&covered));
+    }
+}
+
+#[test]
+fn skip_command_warns_of_an_applied_command() {
+    let (_folder, node) = node();
+    let mut log = FileLog::open_with(node.join("raft"), IDENTITY, options()).unwrap();
+    block_on(log.recover()).unwrap();
+    block_on(log.record_applied(LogId::new(Term(1), LogIndex(4))));
+    drop(log);
+    for (flags, warns) in
+        [(&["--index=4"][..], true), (&["--index=4", "--yes"], true), (&["--index=5"], false)]
+    {
+        let output = run(&[&["skip-command"], flags].concat(), &node);
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(text_of(&output).contains("has already applied"), warns, "{output:?}");
+    }
 }
 
 #[test]

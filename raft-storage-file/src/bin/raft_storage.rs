@@ -449,6 +449,13 @@ fn skip_one(disk: &Arc<dyn Disk>, flags: &ArgMatches, out: &mut dyn Write) -> Re
     let (id, bytes) = (skipped.id, skipped.command.len());
     let text = readable(&skipped.command).unwrap_or_else(|| format!("{begin}{more}"));
     writeln!(out, "the command at {id} has {bytes} bytes: {text}")?;
+    if skipped.was_applied {
+        writeln!(
+            out,
+            "warning: this node has already applied the command, so skipping it can lose an acknowledged \
+             write and make the replicas diverge; check the index and the directory"
+        )?;
+    }
     match really {
         true => writeln!(out, "it is now a no-op")?,
         false => writeln!(out, "it would become a no-op; nothing was changed; add `--yes` to do it")?,

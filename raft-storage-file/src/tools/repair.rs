@@ -21,7 +21,7 @@ mod volumes;
 mod watched_disk;
 
 use std::{
-    path::{Path, PathBuf},
+    path::{self, Path, PathBuf},
     sync::Arc,
 };
 
@@ -315,6 +315,9 @@ pub struct Skipped {
     pub id: LogId,
     /// The encoded command.
     pub command: Bytes,
+    /// Whether the node has recorded the command as applied. This is public only for `raft-storage`.
+    #[doc(hidden)]
+    pub was_applied: bool,
 }
 
 /// Replaces the command at `index` with a no-op. If `really` is false, changes nothing and returns what would
@@ -359,13 +362,19 @@ pub fn skip_command(
     let (Some(frame), Some(segment)) = (frame, segment) else {
         return no_entry(index, log.scan.index.purged.index, log.scan.index.last().index);
     };
-    let (skipped, bytes) = frame_without_command(segment, frame.offset, index)?;
+    let applied: LogId = last_applied(&disk, &layout, &meta);
+    let (skipped, bytes) = frame_without_command(segment, frame.offset, index, applied)?;
     replace_frame(&*disk, &layout, segment, frame.offset, &bytes)?;
     Ok(skipped)
 }
 
 fn check_skippable(disk: &dyn Disk, found: &DataFolder, index: LogIndex) -> Result<(), StorageError> {
-    let covered = Snapshots::check(disk, &found.snapshots)?.covered().index;
+    let snapshots: Snapshots = match (&found.logs[..], &found.snapshots[..]) {
+        // `.` has neither the name nor the parent that lead to the snapshots.
+        ([log], []) => Snapshots::next_to(disk, &path::absolute(log).unwrap_or_default())?,
+        (_, files) => Snapshots::check(disk, files)?,
+    };
+    let covered = snapshots.covered().index;
     if index <= covered {
         return refuse(format!(
             "a snapshot covers all entries up to {covered}, so this node does not apply entry {index} again"
@@ -383,6 +392,7 @@ fn frame_without_command(
     segment: &Segment,
     offset: u64,
     index: LogIndex,
+    applied: LogId,
 ) -> Result<(Skipped, Vec<u8>), StorageError> {
     let block = segment.read(offset, BLOCK_BYTES).map_err(segment.unreadable(offset))?;
     let header = FrameHeader::decode(&block[..HEADER_BYTES], segment.position(offset));
@@ -390,7 +400,7 @@ fn frame_without_command(
     let mut bytes = segment.read(offset, header.extent()).map_err(segment.unreadable(offset))?;
     let skipped = frame::skip_command(&mut bytes, segment.position(offset), &header, index);
     let (id, command) = skipped.map_err(StorageError::Refused)?;
-    Ok((Skipped { id, command }, bytes))
+    Ok((Skipped { id, command, was_applied: id <= applied }, bytes))
 }
 
 /// Replaces a segment with a copy that contains `frame` at `offset`. After a crash, the log contains either

@@ -59,8 +59,16 @@ fn list_verify_and_dump_take_the_data_directory_or_that_of_a_group() {
 #[test]
 fn skip_command_changes_one_entry_of_one_group() {
     let (data, mut models) = written();
+    let mut node = open(data.path());
+    block_on(node.groups.get_mut(&1).unwrap().log.record_applied(models[&1].entries[0].id));
+    drop(node);
+    assert!(
+        tool(&data.path().join("group1/raft"), "skip-command . --index 2").1.contains("a snapshot covers")
+    );
     for (arguments, code, text) in [
         ("group1 --index 3", 0, "would become a no-op"),
+        ("group1 --index 3", 0, "has already applied"),
+        ("group1/raft --index 2 --yes", 3, "a snapshot covers"),
         ("group1 --index 2 --yes", 3, "a snapshot covers"),
         ("group1 --index 5 --yes", 3, "the entries 3 to 4"),
         ("wal --index 3 --yes", 3, "the shared log"),

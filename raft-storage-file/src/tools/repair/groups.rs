@@ -12,8 +12,8 @@ use raft_actor::{
 };
 
 use super::{
-    Loss, Repaired, Skipped, cannot_repair, check_skippable, lock_log, no_entry, own_log, put_aside, refuse,
-    shared, snapshots::Snapshots,
+    Loss, Repaired, Skipped, cannot_repair, check_skippable, last_applied, lock_log, no_entry, own_log,
+    put_aside, refuse, shared, snapshots::Snapshots,
 };
 use crate::{
     disk::Disk,
@@ -27,6 +27,7 @@ use crate::{
     tools::{
         data_folder::DataFolder,
         inspect::{Verdict, inspect_log},
+        read_only_disk::disk_for,
         shared_log,
     },
 };
@@ -144,8 +145,9 @@ pub(super) fn skip_command(
             return refuse(format!("entry {id} changes the members, so it is not a command"));
         }
     };
+    let was_applied: bool = id <= last_applied(&disk_for(disk, false), &member.layout, &member.meta);
     let noop: Entries = vec![Entry::new(id, Payload::Noop).with_time(entry.time)].into();
     shared.append(&records(member.key, state, &noop))?;
     shared.store.close()?;
-    Ok(Skipped { id, command })
+    Ok(Skipped { id, command, was_applied })
 }
