@@ -10,6 +10,7 @@ use raft_service::{
     EventStream, FeedEvent, LastEventId, Queries, Service, ShardedService, StateMachineError, store, web,
 };
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -25,6 +26,9 @@ pub(crate) const BUILD_VARIABLE: &str = "TEST_APP_BUILD";
 
 /// The message of the only panic that a node may log.
 pub(crate) const PLANTED_BUG: &str = "the planted bug";
+
+/// The key of the text that the torture erases. Its queries and events have that text instead of a count.
+pub(crate) const NOTE_KEY: &str = "note";
 
 const SHARDS: u32 = 4;
 pub(crate) const DATA_GROUPS: u32 = 2;
@@ -47,7 +51,7 @@ pub enum Form {
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Command {
-    /// Returns the new count. The other commands return 0.
+    /// Returns the new count.
     Increment {
         key: String,
     },
@@ -61,6 +65,17 @@ pub(crate) enum Command {
         key: String,
         build: u32,
     },
+    /// Stores a text, publishes it in the feed, and returns it.
+    Note(String),
+    /// Removes a text from the state, the feed and the stored outputs.
+    Erase(String),
+}
+
+impl Command {
+    fn erased_outputs(&self) -> Option<impl Fn(&Value) -> bool> {
+        let Command::Erase(text) = self else { return None };
+        Some(move |output: &Value| output.as_str() == Some(text.as_str()))
+    }
 }
 
 fn panic_until(build: u32) {
@@ -74,6 +89,23 @@ pub(crate) struct Incremented {
     pub(crate) count: u64,
 }
 
+/// An event of the feed.
+#[derive(Clone, Serialize, Deserialize)]
+enum Change {
+    Incremented(Incremented),
+    Noted(String),
+}
+
+impl Change {
+    fn erase(&mut self, text: &str) {
+        if let Change::Noted(note) = self
+            && note.as_str() == text
+        {
+            note.clear();
+        }
+    }
+}
+
 /// Runs a node with the settings of this process.
 pub async fn serve(form: Form) -> ExitCode {
     match form {
@@ -84,13 +116,13 @@ pub async fn serve(form: Form) -> ExitCode {
     }
 }
 
-async fn serve_one_group<S: 'static, M: Queries<Command = Command, Output = u64>>(
+async fn serve_one_group<S: 'static, M: Queries<Command = Command, Output = Value>>(
     raft: Service<S, M>,
 ) -> ExitCode {
     raft.deliver("webhook", Command::Delivered, post);
     raft.deliver_outbox("audit", post);
     let events = |raft: Service<S, M>, key: web::Path<String>, after: LastEventId| async move {
-        EventStream::new(raft.follow(after.number()).await, counts_of(key.into_inner()))
+        EventStream::new(raft.follow(after.number()).await, values_of(key.into_inner()))
     };
     raft.with_queries().serve(move |app| _ = app.route("/events/{key}", web::get().to(events))).await
 }
@@ -101,13 +133,16 @@ async fn serve_shards() -> ExitCode {
     raft.deliver("webhook", Command::Delivered, post);
     raft.deliver_outbox("audit", post);
     let events = |raft: ShardedService<Memory>, key: web::Path<String>, after: LastEventId| async move {
-        EventStream::new(raft.follow(key.as_bytes(), after.number()).await, counts_of(key.into_inner()))
+        EventStream::new(raft.follow(key.as_bytes(), after.number()).await, values_of(key.into_inner()))
     };
     raft.serve(move |app| _ = app.route("/events/{key}", web::get().to(events))).await
 }
 
-fn counts_of(key: String) -> impl Fn(FeedEvent<Incremented>) -> Option<u64> {
-    move |event| (event.value.key == key).then_some(event.value.count)
+fn values_of(key: String) -> impl Fn(FeedEvent<Change>) -> Option<Value> {
+    move |event| match event.value {
+        Change::Incremented(it) => (it.key == key).then_some(Value::from(it.count)),
+        Change::Noted(text) => (key == NOTE_KEY).then_some(Value::from(text)),
+    }
 }
 
 async fn post(event: FeedEvent<Incremented>) -> Result<(), StateMachineError> {

@@ -65,6 +65,8 @@ pub enum Fault {
     KillAtRename,
     /// Commands panic after they have changed the state, and a rolling upgrade then fixes the bug
     Panic,
+    /// A command erases a text while each node has a reader of the feed, and a purge follows
+    Erase,
 }
 
 impl Fault {
@@ -113,6 +115,7 @@ impl Torture {
             // strace counts per thread, and a snapshot has a thread of its own.
             Fault::KillAtRename => self.end_at(node, "/^rename:signal=KILL:when=1", None),
             Fault::Panic => self.panic_and_upgrade(),
+            Fault::Erase => self.erase_and_purge(node),
         }
     }
 
@@ -341,7 +344,7 @@ fn data_files(path: &Path) -> Vec<PathBuf> {
     files(path, |name| [".seg", ".snap", ".redb"].iter().any(|it| name.ends_with(it)))
 }
 
-fn files(path: &Path, selects: fn(&str) -> bool) -> Vec<PathBuf> {
+pub(crate) fn files(path: &Path, selects: fn(&str) -> bool) -> Vec<PathBuf> {
     match fs::read_dir(path) {
         Ok(entries) => entries.flatten().flat_map(|entry| files(&entry.path(), selects)).collect(),
         Err(_) if path.file_name().is_some_and(|it| selects(&it.to_string_lossy())) => vec![path.to_owned()],

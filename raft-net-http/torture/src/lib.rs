@@ -4,6 +4,7 @@
 
 pub mod app;
 mod cluster;
+mod erasure;
 mod faults;
 mod ledger;
 mod load;

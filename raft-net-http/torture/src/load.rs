@@ -12,6 +12,7 @@ use std::{
 
 use raft_harness::{http::agent, mock};
 use raft_service::{ClientConfig, connect, connect_sharded, raft_actor_client::Operator};
+use serde_json::Value;
 use tokio::runtime;
 
 use crate::{
@@ -102,10 +103,10 @@ impl Load {
         }
     }
 
-    async fn write(&self, send: impl AsyncFn(Command) -> Result<u64>) -> Result {
+    async fn write(&self, send: impl AsyncFn(Command) -> Result<Value>) -> Result {
         while let Some((key, before)) = self.begin_increment() {
             let count = send(Command::Increment { key: key.to_owned() }).await?;
-            self.ledger().incremented(key, before, count);
+            self.ledger().incremented(key, before, count.as_u64().ok_or("the output is no count")?);
             tokio::time::sleep(PAUSE.mul_f32(2.0 * fastrand::f32())).await;
         }
         Ok(())

@@ -35,7 +35,7 @@ impl Torture {
     }
 
     /// Returns the headers for the first write.
-    fn open_session(&mut self, command: &Value) -> Result<Vec<(&'static str, String)>> {
+    pub(crate) fn open_session(&mut self, command: &Value) -> Result<Vec<(&'static str, String)>> {
         let mut headers = Vec::new();
         if self.cluster.form == Form::Sharded {
             let shard =
@@ -54,14 +54,23 @@ impl Torture {
         }
     }
 
-    fn post(&mut self, route: &str, headers: &[(&str, String)], body: &Value) -> Result<Value> {
-        self.wait("availability: a request that can be repeated", |it| {
-            let url = format!("http://{}/raft/v1/{route}", it.cluster.processes.address(1));
-            let request = agent(Duration::from_secs(10)).post(url).content_type("application/json");
-            let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
-            let mut response = request.send(body.to_string())?;
-            let text = response.body_mut().read_to_string()?;
-            if response.status().is_success() { Ok(serde_json::from_str(&text)?) } else { Err(text.into()) }
-        })
+    pub(crate) fn post(&mut self, route: &str, headers: &[(&str, String)], body: &Value) -> Result<Value> {
+        self.wait("availability: a request that can be repeated", |it| it.post_once(1, route, headers, body))
+    }
+
+    /// After an error status, the error is the body of the response.
+    pub(crate) fn post_once(
+        &self,
+        node: usize,
+        route: &str,
+        headers: &[(&str, String)],
+        body: &Value,
+    ) -> Result<Value> {
+        let url = format!("http://{}/raft/v1/{route}", self.cluster.processes.address(node));
+        let request = agent(Duration::from_secs(10)).post(url).content_type("application/json");
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
+        let mut response = request.send(body.to_string())?;
+        let text = response.body_mut().read_to_string()?;
+        if response.status().is_success() { Ok(serde_json::from_str(&text)?) } else { Err(text.into()) }
     }
 }

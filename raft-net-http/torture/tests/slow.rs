@@ -40,6 +40,26 @@ mod torture {
         check(Form::Sharded, 4, &[Fault::Panic]);
     }
 
+    #[test]
+    fn an_erased_text_leaves_a_plain_state() {
+        check(Form::Plain, 2, &[Fault::Erase]);
+    }
+
+    #[test]
+    fn an_erased_text_leaves_a_cloned_state() {
+        check(Form::Cloned, 1, &[Fault::Erase]);
+    }
+
+    #[test]
+    fn an_erased_text_leaves_a_store() {
+        check(Form::Stored, 2, &[Fault::Erase]);
+    }
+
+    #[test]
+    fn an_erased_text_leaves_a_shard() {
+        check(Form::Sharded, 4, &[Fault::Erase]);
+    }
+
     mod as_root {
         use super::{Fault, Form, check};
 

@@ -6,15 +6,18 @@ use raft_service::{
     ClusterTime, Feed, FeedView, NamedOutbox, Outbox, Position, Queries, Sharded, StateMachine, outbox,
 };
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
-use super::{Command, FEED_CAPACITY, Incremented, OUTBOX_CAPACITY, REMIND_AFTER, panic_until};
+use super::{
+    Change, Command, FEED_CAPACITY, Incremented, NOTE_KEY, OUTBOX_CAPACITY, REMIND_AFTER, panic_until,
+};
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Memory<const IS_CLONED: bool = false> {
     counts: BTreeMap<String, u64>,
     values: BTreeMap<String, String>,
     reminders: BTreeSet<(ClusterTime, Incremented)>,
-    feed: Feed<Incremented>,
+    feed: Feed<Change>,
     outbox: Outbox<Incremented>,
     audit: Outbox<Incremented>,
 }
@@ -29,18 +32,18 @@ impl<const IS_CLONED: bool> Default for Memory<IS_CLONED> {
 
 impl<const IS_CLONED: bool> StateMachine for Memory<IS_CLONED> {
     type Command = Command;
-    type Output = u64;
+    type Output = Value;
     const OUTBOXES: &[NamedOutbox<Self>] = &[outbox!("audit" => audit)];
 
-    fn apply(&mut self, at: Position, command: Command) -> u64 {
+    fn apply(&mut self, at: Position, command: Command) -> Value {
         match command {
             Command::Increment { key } => {
                 let count = self.counts.entry(key.clone()).or_default();
                 *count += 1;
                 let event = Incremented { key, count: *count };
-                self.feed.push(at, event.clone());
+                self.feed.push(at, Change::Incremented(event.clone()));
                 self.reminders.insert((at.time.after(REMIND_AFTER), event));
-                return *count;
+                return Value::from(*count);
             }
             Command::Put { key, value } => drop(self.values.insert(key, value)),
             Command::Delivered(number) => self.outbox.acknowledge(number),
@@ -48,8 +51,21 @@ impl<const IS_CLONED: bool> StateMachine for Memory<IS_CLONED> {
                 self.apply(at, Command::Increment { key });
                 panic_until(build);
             }
+            Command::Note(text) => {
+                self.values.insert(NOTE_KEY.to_owned(), text.clone());
+                self.feed.push(at, Change::Noted(text.clone()));
+                return Value::from(text);
+            }
+            Command::Erase(text) => {
+                self.values.remove(NOTE_KEY);
+                self.feed.events_mut().for_each(|event| event.erase(&text));
+            }
         }
-        0
+        Value::Null
+    }
+
+    fn erased_outputs(command: &Command) -> Option<impl Fn(&Value) -> bool> {
+        command.erased_outputs()
     }
 
     fn next_deadline(&self) -> Option<ClusterTime> {
@@ -80,17 +96,23 @@ impl<const IS_CLONED: bool> StateMachine for Memory<IS_CLONED> {
 
 impl<const IS_CLONED: bool> Queries for Memory<IS_CLONED> {
     type Query = String;
-    type Answer = u64;
+    type Answer = Value;
 
-    fn answer(&self, key: String) -> u64 {
-        self.counts.get(&key).copied().unwrap_or(0)
+    fn answer(&self, key: String) -> Value {
+        match key.as_str() {
+            NOTE_KEY => Value::from(self.values.get(&key).cloned()),
+            _ => Value::from(self.counts.get(&key).copied().unwrap_or(0)),
+        }
     }
 }
 
 impl Sharded for Memory {
     fn command_key(command: &Command) -> Option<impl AsRef<[u8]>> {
         match command {
-            Command::Increment { key } | Command::Put { key, .. } | Command::Poison { key, .. } => Some(key),
+            Command::Increment { key } | Command::Put { key, .. } | Command::Poison { key, .. } => {
+                Some(key.as_str())
+            }
+            Command::Note(_) | Command::Erase(_) => Some(NOTE_KEY),
             Command::Delivered(_) => None,
         }
     }

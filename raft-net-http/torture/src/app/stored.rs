@@ -4,13 +4,16 @@ use raft_service::{
     ClusterTime, Position,
     store::{AnyTable, FeedTable, OutboxTable, Store, StoreQueries, StoreResult, Table, Transaction, View},
 };
+use serde_json::Value;
 
-use super::{Command, FEED_CAPACITY, Incremented, OUTBOX_CAPACITY, REMIND_AFTER, panic_until};
+use super::{
+    Change, Command, FEED_CAPACITY, Incremented, NOTE_KEY, OUTBOX_CAPACITY, REMIND_AFTER, panic_until,
+};
 
 const COUNTS: Table<String, u64> = Table::new("counts");
 const VALUES: Table<String, String> = Table::new("values");
 const REMINDERS: Table<(ClusterTime, (String, u64)), ()> = Table::new("reminders");
-const FEED: FeedTable<Incremented> = FeedTable::new("feed", FEED_CAPACITY as u64);
+const FEED: FeedTable<Change> = FeedTable::new("feed", FEED_CAPACITY as u64);
 const OUTBOX: OutboxTable<Incremented> = OutboxTable::new("outbox", OUTBOX_CAPACITY as u64);
 const AUDIT: OutboxTable<Incremented> = OutboxTable::named("audit", OUTBOX_CAPACITY as u64);
 
@@ -18,17 +21,17 @@ pub(super) struct Stored;
 
 impl Store for Stored {
     type Command = Command;
-    type Output = u64;
+    type Output = Value;
     const TABLES: &[&dyn AnyTable] = &[&COUNTS, &VALUES, &REMINDERS, &FEED, &OUTBOX, &AUDIT];
 
-    fn apply(tables: &mut Transaction, at: Position, command: Command) -> StoreResult<u64> {
+    fn apply(tables: &mut Transaction, at: Position, command: Command) -> StoreResult<Value> {
         match command {
             Command::Increment { key } => {
                 let count = tables.get(COUNTS, &key)?.unwrap_or(0) + 1;
                 tables.insert(COUNTS, &key, &count)?;
                 tables.insert(REMINDERS, &(at.time.after(REMIND_AFTER), (key.clone(), count)), &())?;
-                tables.publish(FEED, at, &Incremented { key, count })?;
-                return Ok(count);
+                tables.publish(FEED, at, &Change::Incremented(Incremented { key, count }))?;
+                return Ok(Value::from(count));
             }
             Command::Put { key, value } => tables.insert(VALUES, &key, &value)?,
             Command::Delivered(number) => tables.acknowledge(OUTBOX, number)?,
@@ -36,8 +39,21 @@ impl Store for Stored {
                 Stored::apply(tables, at, Command::Increment { key })?;
                 panic_until(build);
             }
+            Command::Note(text) => {
+                tables.insert(VALUES, NOTE_KEY, &text)?;
+                tables.publish(FEED, at, &Change::Noted(text.clone()))?;
+                return Ok(Value::from(text));
+            }
+            Command::Erase(text) => {
+                tables.remove(VALUES, NOTE_KEY)?;
+                tables.update_events(FEED, |event| event.erase(&text))?;
+            }
         }
-        Ok(0)
+        Ok(Value::Null)
+    }
+
+    fn erased_outputs(command: &Command) -> Option<impl Fn(&Value) -> bool> {
+        command.erased_outputs()
     }
 
     fn next_deadline(tables: &View) -> StoreResult<Option<ClusterTime>> {
@@ -61,9 +77,12 @@ impl Store for Stored {
 
 impl StoreQueries for Stored {
     type Query = String;
-    type Answer = u64;
+    type Answer = Value;
 
-    fn answer(tables: &View, _: ClusterTime, key: String) -> StoreResult<u64> {
-        Ok(tables.get(COUNTS, &key)?.unwrap_or(0))
+    fn answer(tables: &View, _: ClusterTime, key: String) -> StoreResult<Value> {
+        Ok(match key.as_str() {
+            NOTE_KEY => Value::from(tables.get(VALUES, &key)?),
+            _ => Value::from(tables.get(COUNTS, &key)?.unwrap_or(0)),
+        })
     }
 }
