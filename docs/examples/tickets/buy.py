@@ -16,7 +16,7 @@ def write_once(clients: list[Client], command, seconds: float = 60):
     for client in itertools.takewhile(lambda _: time.monotonic() < deadline, itertools.cycle(clients)):
         try:
             response = write.sync_detailed(client=client, body=command, idempotency_key=key)
-            if response.status_code not in (429, 502, 503, 504):
+            if response.status_code not in (408, 429, 502, 503, 504):
                 return response.parsed
         except httpx.TransportError:
             pass

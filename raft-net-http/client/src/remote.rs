@@ -595,6 +595,8 @@ fn failure_in(path: &str, status: StatusCode, body: &[u8]) -> Failure {
     // A proxy that limits the rate of requests does not know the field `done`.
     if is_explicit || error.error == ErrorKind::Overloaded {
         Failure::Answer(error)
+    } else if status == StatusCode::REQUEST_TIMEOUT {
+        Failure::Broken
     } else {
         Failure::NoNode(status)
     }

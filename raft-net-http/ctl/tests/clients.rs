@@ -1,20 +1,25 @@
 //! The blocking client and the async client draw the same conclusion from a response.
 
 use std::{
+    collections::BTreeSet,
     io::{BufRead, BufReader, Read, Write},
     net::TcpListener,
+    sync::Mutex,
     thread,
 };
 
 use raft_actor::{ClientConfig, error::ClientError as AsyncError};
 use raft_actor_client::{
-    ApiError, ClientError, HttpClient, connect,
+    ApiError, ClientError, HttpClient, Operator, connect,
     error::{Done, ErrorKind},
-    requests::{POSTCARD, SESSION_PATH, WRITE_PATH},
+    requests::{FROM_HEADER, POSTCARD, SESSION_PATH, WRITE_PATH},
 };
 use serde_json::{Value, json};
 
-use crate::support::{PATIENCE, Queue};
+use crate::{
+    mock,
+    support::{PATIENCE, Queue},
+};
 
 /// Starts a server that opens sessions, and sends `first` for the first write. If the client retries, its
 /// session has expired, so its error shows whether it thinks that the first attempt may have been applied.
@@ -100,5 +105,41 @@ async fn the_response_of_a_proxy_proves_nothing_about_a_write() {
         for body in [json!({ "message": "the upstream has failed" }), json!("text")] {
             assert_eq!(both(status, &body).await, [Done::Maybe; 2], "{status} {body}");
         }
+    }
+}
+
+/// Starts a server that responds to the first request for each path with status 408 and the body `error`.
+fn time_out_once(error: &str, header: &str, success: fn(&str) -> &'static str) -> String {
+    let (error, head, seen) = (error.to_owned(), format!("200 OK\r\n{header}"), Mutex::new(BTreeSet::new()));
+    mock::serve(move |request, stream| match seen.lock().unwrap().insert(request.to_owned()) {
+        true => mock::send(stream, "408 Request Timeout", &error),
+        false => mock::send(stream, &head, success(request)),
+    })
+}
+
+#[actix_web::test]
+async fn both_clients_retry_after_status_408() {
+    // The timeout for the head of a request gives the first body, and that for its body the second.
+    for error in [String::new(), json!(ApiError::new(ErrorKind::Invalid, "too slow")).to_string()] {
+        let node = time_out_once(&error, &format!("content-type: {POSTCARD}"), |request| {
+            match request.split(' ').nth(1) {
+                Some(SESSION_PATH) => "\x01\x00\x01",
+                Some(WRITE_PATH) => "\x01\x02",
+                _ => "",
+            }
+        });
+        let client = connect::<Queue>([node], ClientConfig::default().with_deadline(PATIENCE)).await.unwrap();
+        assert_eq!(client.write(1).await.unwrap(), Some(2));
+        client.query(1).await.unwrap();
+
+        let node = time_out_once(
+            &error,
+            &format!("{FROM_HEADER}: 1"),
+            |_| r#"{"session":1,"is_resumed":false,"cluster_id":1,"leader":1}"#,
+        );
+        let operator = Operator::new([node], PATIENCE);
+        operator.write(&json!(1)).unwrap();
+        operator.query(&json!(1)).unwrap();
+        operator.move_leader(None).unwrap();
     }
 }

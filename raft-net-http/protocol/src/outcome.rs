@@ -34,19 +34,23 @@ impl Outcome {
             // On this route, nodes always send `done`. A proxy can return any status after it has forwarded
             // the request.
             _ if path == WRITE_PATH => Done::Maybe,
+            // A timeout middleware of the application can send this status while its handler writes.
+            (.., 408) if !path.starts_with("/raft/v1/") => Done::Maybe,
             (.., 400..=499) => Done::No,
             (.., 501 | 503) if message.is_some() => Done::No,
             _ => Done::Maybe,
         };
-        let kind = kind.unwrap_or(match status {
+        // After a pause of the node, even a complete request can get 408, so a retry can succeed.
+        let kind = kind.filter(|_| status != 408).unwrap_or(match status {
             _ if done != Done::No => ErrorKind::Unknown,
             429 if message.is_some() => ErrorKind::Overloaded,
-            503 => ErrorKind::Unavailable,
+            408 | 503 => ErrorKind::Unavailable,
             _ => ErrorKind::Invalid,
         });
         let mut message = match (message, status) {
             (Some(message), _) => printable(message),
             (None, 404) => format!("its program has no route for this request (HTTP {status})"),
+            (None, 408) if body.is_empty() => format!("the request has timed out (HTTP {status})"),
             // The body can be a whole web page.
             (None, 400..=499) => {
                 format!("{:.500} (HTTP {status})", printable(String::from_utf8_lossy(body).trim()))
@@ -73,6 +77,7 @@ mod tests {
         for (status, body, done) in [
             (400, message, Done::No),
             (403, text, Done::No),
+            (408, "", Done::Maybe),
             (501, message, Done::No),
             (503, message, Done::No),
             (503, text, Done::Maybe),

@@ -105,7 +105,7 @@ impl Batch {
             busy @ Failure::Answer(ApiError {
                 error: ErrorKind::Overloaded | ErrorKind::Unavailable, ..
             }) => return Some(Delivery::Failure(busy)),
-            _ if matches!(status.as_u16(), 429 | 502..=504) => {
+            _ if matches!(status.as_u16(), 408 | 429 | 502..=504) => {
                 return Some(Delivery::Failure(Failure::Broken));
             }
             Failure::Answer(ApiError { done: Done::No, .. }) => Delivery::SendAlone,
