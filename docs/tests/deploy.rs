@@ -48,6 +48,14 @@ fn the_template_and_the_tutorial_have_the_production_setup() {
     assert_eq!(setup_in("docs/tutorial/7/machine1/node.toml"), production);
 }
 
+/// Users copy this manifest, but this workspace builds the template without it.
+#[test]
+fn a_release_build_of_the_template_checks_for_overflows() {
+    let manifest = read("example-app/template/Cargo.toml");
+    let profile = manifest.split("\n[").find(|table| table.starts_with("profile.release]")).unwrap();
+    assert!(profile.lines().any(|line| line == "overflow-checks = true"), "{profile}");
+}
+
 #[test]
 fn the_unit_overrides_nothing_of_the_production_setup() {
     let unit = read("docs/deploy/raft.service");
