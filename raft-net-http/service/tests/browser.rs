@@ -1,5 +1,7 @@
 //! A page from another origin uses a public API in a real browser.
 
+mod forms;
+
 use raft_harness::{browser::Browser, mock, wait_until};
 use raft_service::{
     Error, ErrorKind, EventStream, LastEventId, Service,
