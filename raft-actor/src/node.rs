@@ -179,7 +179,7 @@ pub(crate) struct Shared {
     condition_permits: Permits,
     /// The id of the next call of [`Node::wait_for`].
     next_condition: AtomicU64,
-    feeds: Sources,
+    pub(crate) feeds: Sources,
     outboxes: outbox::Registry,
     key_refusals: keys::Refusals,
     failures: retry::Failures,

@@ -88,6 +88,10 @@ pub struct FeedReader<E> {
     /// The number that `events` directly follow. It differs from `last` if the reader has missed events.
     after: u64,
     events: VecDeque<(u64, Bytes)>,
+    /// The number of the latest event when the reader began.
+    began_at: u64,
+    /// How many purges have preceded the fetch of `events` and `pending`.
+    purges: u64,
     /// A dropped call of `next` keeps its place in the queue. The mutex only makes the reader `Sync`.
     pending: Mutex<Option<BoxFuture<'static, Result<Page, ReadError>>>>,
     event: PhantomData<fn() -> E>,
@@ -105,6 +109,10 @@ impl<E: Serialize + DeserializeOwned> FeedReader<E> {
                 self.last = self.after;
                 return Err(FeedError::Behind);
             }
+            if self.purges != self.source.purges() {
+                (self.events, self.pending) = Default::default();
+                self.purges = self.source.purges();
+            }
             if let Some((number, value)) = self.events.front().cloned() {
                 let event = FeedEvent { shard: self.shard, number, value, key_prefix: None }.decode();
                 let event = event.map_err(|reason| ReadError::Rejected { reason })?;
@@ -113,7 +121,8 @@ impl<E: Serialize + DeserializeOwned> FeedReader<E> {
                 return Ok(event);
             }
             let pending = self.pending.get_mut().unwrap_or_else(PoisonError::into_inner);
-            let page = pending.get_or_insert_with(|| self.source.clone().next_page(self.last)).await;
+            let fetch = || self.source.clone().next_page(self.last, self.last >= self.began_at);
+            let page = pending.get_or_insert_with(fetch).await;
             *pending = None;
             let Page { after, events } = page?;
             (self.after, self.events) = (after, events.into());
@@ -187,7 +196,7 @@ impl Node<Untyped> {
     }
 }
 
-/// The feeds that have readers on this node.
+/// The feeds that have readers on this node. The node of the shard map has those of all shards.
 #[derive(Default)]
 pub(crate) struct Sources(Mutex<BTreeMap<Option<ShardId>, Weak<Source>>>);
 
@@ -202,8 +211,9 @@ impl Sources {
         // This checks the number, so no reader ever waits for one beyond the end of the feed.
         let start = fetch(after, false).await?.after;
         let source = self.source(runtime, shard, fetch, start);
-        source.check_tail(start).await?;
         Ok(FeedReader {
+            began_at: source.latest().await?,
+            purges: source.purges(),
             source,
             shard,
             last: after.unwrap_or(start),
@@ -212,6 +222,12 @@ impl Sources {
             pending: Mutex::default(),
             event: PhantomData,
         })
+    }
+
+    /// Makes all readers fetch their next events from the state.
+    pub(super) fn purge(&self) {
+        let sources = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        sources.values().filter_map(Weak::upgrade).for_each(|source| source.purge());
     }
 
     fn source(

@@ -12,6 +12,7 @@ use crate::{
     core::Input,
     error::SnapshotError,
     runtime::{BoxFuture, Runtime as _, sleep},
+    state_machine::BatchStateMachine,
     status::Status,
     storage::Erasure,
     types::{LogIndex, Role},
@@ -51,9 +52,32 @@ pub(super) fn purge_log(node: Node<Untyped>) -> BoxFuture<'static, Result<LogInd
     })
 }
 
-/// Deletes the files that still contain purged entries.
+/// Deletes the files that still contain purged entries, and the copies of the feed.
 pub(super) fn erase_purged(node: Node<Untyped>) -> BoxFuture<'static, Result<(), String>> {
+    node.0.feeds.purge();
     Box::pin(async move { erase(&node, Erasure::Finish).await })
+}
+
+impl<S: BatchStateMachine> Node<S> {
+    /// Compacts the first entry of the log in the background, and then calls `done`. A new replica then needs
+    /// a snapshot, and can't replay the log. This is public only for `raft-service`.
+    #[doc(hidden)]
+    pub fn compact_first_entry(&self, done: Box<dyn FnOnce() + Send>) {
+        self.0.runtime.spawn_apart("first entry", compact_first_entry(self.cast(), done));
+    }
+}
+
+fn compact_first_entry(node: Node<Untyped>, done: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {
+    const FIRST: LogIndex = LogIndex(1);
+    Box::pin(async move {
+        node.0.consensus.send(Input::DropTrailing { through: FIRST }.into());
+        while !node.has_stopped() {
+            let _ = take_snapshot(&node, FIRST).await;
+            if wait(&node, "", |it| it.first_index > FIRST).await.is_ok() {
+                return done();
+            }
+        }
+    })
 }
 
 async fn erase(node: &Node<Untyped>, step: Erasure) -> Result<(), String> {

@@ -64,7 +64,8 @@ impl<S: Sharded> ShardedNode<S> {
         shard: ShardId,
         after: Option<u64>,
     ) -> Result<FeedReader<E>, ReadError> {
-        self.0.feeds.follow(self.0.runtime(), Some(shard), fetch_from(self.0.clone(), shard), after).await
+        let fetch = fetch_from(self.0.clone(), shard);
+        self.0.map_node.0.feeds.follow(self.0.runtime(), Some(shard), fetch, after).await
     }
 
     /// Delivers the outbox of each shard from the leader of its group, like [`Node::deliver`]. Call this

@@ -29,7 +29,7 @@ use crate::{
     config::Config,
     error::{ReadError, WriteError},
     groups::Groups,
-    node::{AnyNode, Node, Sources},
+    node::{AnyNode, Node},
     runtime::{Backoff, SharedRuntime, Watch, on_worker, sleep, timeout},
     sessions::SessionCommand,
     state_machine::{Allowance, guarded},
@@ -76,7 +76,6 @@ pub(super) struct Router {
     pub(super) peers: Peers,
     /// The newest version of the application that this node can apply.
     pub(super) build_version: u32,
-    pub(super) feeds: Sources,
     /// Whether this node stops, and [does not let another one go first](super::departure).
     pub(super) is_leaving: AtomicBool,
     routes: Mutex<Routes>,
@@ -115,7 +114,6 @@ impl Router {
             map: Watch::default(),
             peers,
             build_version,
-            feeds: Sources::default(),
             is_leaving: AtomicBool::new(false),
             routes: Mutex::default(),
         }

@@ -4,6 +4,7 @@ use std::{
     fs,
     io::{BufRead, BufReader},
     path::PathBuf,
+    process,
 };
 
 use raft_harness::http::agent;
@@ -158,9 +159,12 @@ impl Torture {
     }
 
     fn file_with(&self, node: usize, text: &str) -> Option<PathBuf> {
-        let mut paths = files(&self.cluster.processes.data(node), |_| true).into_iter();
-        // The node can delete a file at any time.
-        paths.find(|path| fs::read(path).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(text)))
+        // An unoptimized search takes seconds. The exit code also reports files that the node has just
+        // deleted.
+        let data = self.cluster.processes.data(node);
+        let found =
+            process::Command::new("grep").args(["-rlsF", text]).arg(data).output().expect("grep runs");
+        String::from_utf8_lossy(&found.stdout).lines().next().map(PathBuf::from)
     }
 
     /// Connects a reader to each node. If `after` is empty, they get only new events.

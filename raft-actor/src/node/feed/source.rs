@@ -3,10 +3,16 @@
 //! The readers that keep up share the *tail*: a copy of the latest events, which one fetch at a time extends.
 //! So the applier does the same work for one of them as for thousands. Any other reader has fetches of its
 //! own, and these take turns.
+//!
+//! A command can overwrite an event after the tail has copied it. So a reader takes from the tail only the
+//! events that are newer than the reader, and a purge drops all copies.
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -43,36 +49,50 @@ pub(super) struct Source {
     fetch: Fetch,
     turns: Semaphore,
     tail: Mutex<Tail>,
+    purges: AtomicU64,
 }
 
 impl Source {
     pub(super) fn new(runtime: SharedRuntime, fetch: Fetch, after: u64) -> Source {
         let tail = Mutex::new(Tail { start: after, ..Tail::default() });
-        Source { runtime, fetch, turns: Semaphore::new(FETCHES_MAX), tail }
+        Source { runtime, fetch, turns: Semaphore::new(FETCHES_MAX), tail, purges: AtomicU64::new(0) }
     }
 
-    /// Called for a new reader. The recovery of a shard may have discarded the events in the tail.
-    pub(super) async fn check_tail(&self, after: u64) -> Result<(), ReadError> {
+    /// Called for a new reader. Returns the number of the latest event.
+    pub(super) async fn latest(&self) -> Result<u64, ReadError> {
         let end = self.tail().end();
-        if after < end {
-            let known = (self.fetch)(Some(end), false).await?.after;
-            if known != end {
-                self.tail().restart(known);
-            }
+        let latest = (self.fetch)(None, false).await?.after;
+        // The recovery of a shard has discarded the events in the tail.
+        if latest < end {
+            self.tail().restart(latest);
         }
-        Ok(())
+        Ok(latest)
+    }
+
+    pub(super) fn purge(&self) {
+        let mut tail = self.tail();
+        (tail.start, tail.events, tail.bytes) = (tail.end(), VecDeque::new(), 0);
+        self.purges.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn purges(&self) -> u64 {
+        self.purges.load(Ordering::Relaxed)
     }
 
     /// Returns the page of a reader whose last event has the number `after`. It can be empty.
-    pub(super) fn next_page(self: Arc<Self>, after: u64) -> BoxFuture<'static, Result<Page, ReadError>> {
+    pub(super) fn next_page(
+        self: Arc<Self>,
+        after: u64,
+        uses_tail: bool,
+    ) -> BoxFuture<'static, Result<Page, ReadError>> {
         Box::pin(async move {
             loop {
                 let (from, fetching) = {
                     let mut tail = self.tail();
-                    if let Some(event) = tail.event_after(after) {
+                    if let Some(event) = tail.event_after(after).filter(|_| uses_tail) {
                         return Ok(Page { after, events: vec![event] });
                     }
-                    if after < tail.end() {
+                    if after < tail.end() || !uses_tail {
                         (after, self.catch_up(after))
                     } else {
                         self.extend(&mut tail, after)
