@@ -21,6 +21,8 @@ pub(crate) struct Declared {
     is_main: bool,
     has_plain_keys: bool,
     exists: bool,
+    /// The first name of its queue in `OUTBOXES`.
+    queue: Option<&'static str>,
     /// The name of its delivery.
     delivery: Option<&'static str>,
 }
@@ -32,8 +34,11 @@ pub(crate) fn declared_outboxes<S: BatchStateMachine>(state: &S) -> Vec<Declared
             name.is_none() || view.zip(state.outbox_view()).is_some_and(|(a, b)| a.is_same_queue(b));
         // A store whose database is damaged has no views until it has healed.
         let has_plain_keys = view.map_or(name.is_none(), |it| it.key_prefix.is_none());
+        let is_same =
+            |other: &&str| view.zip(state.named_outbox(other)).is_some_and(|(a, b)| a.is_same_queue(b));
         Declared {
             name,
+            queue: S::outbox_names().into_iter().find(is_same).or(name),
             is_main,
             has_plain_keys,
             exists: view.is_some_and(|it| it.is_outbox()),
@@ -94,6 +99,7 @@ impl Registry {
         let (mut content, name) = (self.lock(), delivery.name);
         let is_taken = content.declared.iter().any(|it| it.delivery == Some(name));
         let plain = content.declared.iter().filter(|it| it.has_plain_keys).find_map(|it| it.delivery);
+        let served = BTreeMap::from_iter(content.declared.iter().filter_map(|it| it.queue.zip(it.delivery)));
         let is_meant = |it: &&mut Declared| delivery.outbox.map_or(it.is_main, |name| it.name == Some(name));
         match &mut Vec::from_iter(content.declared.iter_mut().filter(is_meant))[..] {
             [] => Err(format!("the state has no outbox named `{name}`; list it in `OUTBOXES` or `TABLES`")),
@@ -107,6 +113,10 @@ impl Registry {
                      to its entry in `OUTBOXES`"
                 ))
             }
+            [Declared { queue: Some(queue), .. }] if let Some(other) = served.get(queue) => Err(format!(
+                "`{other}` and `{name}` name the same outbox, so each receiver would miss the events that \
+                 the other one has acknowledged; give each its own field, or call both from one `send`"
+            )),
             [_] if is_taken => Err(format!("two outboxes have a delivery named `{name}`; rename one")),
             [Declared { has_plain_keys: true, .. }] if let Some(other) = plain => Err(format!(
                 "the outboxes `{other}` and `{name}` would give their events the same keys; remove \
