@@ -122,7 +122,9 @@ async fn the_results_of_shards_on_another_node_count_on_both_nodes() {
     let flags = [("pending_write_bytes_max", "16MiB")];
     let owner = settings(&directory.path().join("1"), &flags);
     let members = format!("1={}", owner.address);
-    let router = [("node_id", "2"), ("members", &members), ("join", "true")];
+    // Unoptimized, the JSON of the results can occupy an HTTP worker for longer than a link may be silent.
+    let peers = crate::ports::reserve().to_string();
+    let router = [("node_id", "2"), ("members", &members), ("join", "true"), ("peer_address", &peers)];
     let router = settings(&directory.path().join("2"), &[&flags[..], &router].concat());
     let address = router.address.clone();
     let start = async |settings| {
@@ -132,8 +134,7 @@ async fn the_results_of_shards_on_another_node_count_on_both_nodes() {
     };
     let (owner, router) = (start(owner).await, start(router).await);
     let map = owner.groups().nodes()[&GroupId(0)].clone();
-    while let Err(error) =
-        map.change_membership(MembershipChange::new().add_learner(NodeId(2), &address)).await
+    while let Err(error) = map.change_membership(MembershipChange::new().add_learner(NodeId(2), &peers)).await
     {
         assert!(matches!(
             error,
