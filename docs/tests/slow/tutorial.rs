@@ -161,6 +161,7 @@ fn the_queue_of_chapter_8_heals_a_lost_disk_and_gets_its_jobs_back_from_a_backup
 #[test]
 fn the_replay_of_chapter_9_finds_both_bugs() {
     let more = "$ cargo run -q -- export - <today.backup | cargo run -q -- import - --out again 2>&1\n\
+                jobs: 2 rows before, 2 after\n\
                 saved again: [..]\n\
                 $ cargo run -q -- replay copy >/dev/null 2>&1; echo $?; ls | grep -c data\n1\n0\n\
                 $ cargo run -q -- --help | grep -c 'export, import and replay'\n1\n";

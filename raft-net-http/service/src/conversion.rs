@@ -18,6 +18,7 @@ use crate::offline::{
     Result,
     backups::{self, Content, Head, Source, with_sessions},
     files::{Input, Output, Progress},
+    outboxes::count_waiting,
     program::Form,
 };
 #[cfg(feature = "redb")]
@@ -52,6 +53,8 @@ pub struct Conversion {
     /// The sessions and the time of the only state, or of each shard.
     parts: Vec<(SessionTable, ClusterTime)>,
     waiting: Keys,
+    /// The number of waiting events in a state in memory, including the outboxes that its type does not list.
+    all_waiting: usize,
     drops_outputs: bool,
 }
 
@@ -74,7 +77,8 @@ impl Conversion {
         let (version, mut machine) = (StateMachine::version(&state), SerdeMachine::new(state));
         let conversion =
             Conversion::read(backup.as_ref(), Form::Memory, version, &mut |it| restore(&mut machine, it))?;
-        Ok((Codec::unwrap(machine), conversion))
+        let all_waiting = count_waiting(&*machine);
+        Ok((Codec::unwrap(machine), Conversion { all_waiting, ..conversion }))
     }
 
     /// Reads the backup of a [`ShardedService`](crate::ShardedService), and returns all its shards.
@@ -90,14 +94,16 @@ impl Conversion {
             let mut machine = SerdeMachine::new(S::default());
             restore(&mut machine, reader).inspect(|_| shards.push(Codec::unwrap(machine)))
         })?;
-        Ok((shards, conversion))
+        let all_waiting = shards.iter().map(count_waiting).sum();
+        Ok((shards, Conversion { all_waiting, ..conversion }))
     }
 
     /// Reads the backup of a [store](crate::store) into a temporary file in the directory `TMPDIR`.
     ///
     /// # Errors
     ///
-    /// The same as [`Conversion::from_memory`], or the disk is full.
+    /// The same as [`Conversion::from_memory`], or the disk is full, or events wait in an outbox that `S`
+    /// does not list. For any other table that it does not list, this prints a warning.
     #[cfg(feature = "redb")]
     pub fn from_store<S: Store>(
         backup: impl AsRef<Path>,
@@ -124,7 +130,7 @@ impl Conversion {
         })?;
         head.time = parts.iter().map(|(_, time)| *time).max().unwrap_or_default();
         head.index = unused_index(last);
-        Ok(Conversion { head, parts, waiting, drops_outputs: false })
+        Ok(Conversion { head, parts, waiting, all_waiting: 0, drops_outputs: false })
     }
 
     /// Returns the position for new events. It has the time of the backup, and an index that the old cluster
@@ -206,7 +212,7 @@ impl Conversion {
         let folder = crate::offline::files::folder_of(backup.as_ref());
         let (view, waiting) =
             Tables::of::<S>().fill(folder, S::VERSION, Box::new(|tables| fill(tables, at)))?;
-        let state = NewState { view, waiting, version: S::VERSION };
+        let state = NewState { view, all_waiting: waiting.len(), waiting, version: S::VERSION };
         self.write(output, Form::Store, Target::of::<StoreMachine<S>>(), vec![state])
     }
 
@@ -218,6 +224,15 @@ impl Conversion {
         self.check_events(
             numbered.flat_map(|(shard, it)| it.waiting.iter().map(move |key| (shard, *key))).collect(),
         )?;
+        let added =
+            |it: &NewState| it.waiting.iter().filter(|(_, number)| *number >= self.head.index.0).count();
+        let kept = states.iter().map(|it| it.all_waiting.max(it.waiting.len()) - added(it)).sum();
+        if let lost @ 1.. = self.all_waiting.saturating_sub(kept)
+            && self.all_waiting > self.waiting.len()
+        {
+            let advice = "list it in both types, and move it as a whole, or let it drain before the backup";
+            return Err(format!("{lost} events wait in an outbox that is not in `OUTBOXES`; {advice}").into());
+        }
         if shards != self.head.shards {
             if let Some(count) =
                 Some(self.parts.iter().map(|it| it.0.len()).sum::<usize>()).filter(|it| *it > 0)
@@ -283,16 +298,18 @@ fn restore<M: StateMachine>(machine: &mut M, reader: &mut dyn Read) -> Result<BT
 struct NewState {
     view: SnapshotView,
     waiting: BTreeSet<EventKey>,
+    all_waiting: usize,
     version: u32,
 }
 
 impl NewState {
     fn of<S: StateMachine + Serialize + DeserializeOwned>(state: S) -> Result<NewState> {
         let (waiting, version) = (waiting_events(outboxes(&state))?, StateMachine::version(&state));
+        let all_waiting = count_waiting(&state);
         let view: SnapshotView = Box::new(move |writer| {
             StateMachine::snapshot(&SerdeMachine::new(state)).map_or(Ok(()), |view| view(writer))
         });
-        Ok(NewState { view, waiting, version })
+        Ok(NewState { view, waiting, all_waiting, version })
     }
 }
 

@@ -3,11 +3,14 @@
 //! Only [`program`] has type parameters. Everything else handles values as MessagePack.
 
 pub(crate) mod backups;
+mod counts;
 mod export;
 pub(crate) mod files;
+mod floats;
 mod import;
 mod json;
 pub(crate) mod lines;
+pub(crate) mod outboxes;
 mod packing;
 pub(crate) mod program;
 mod replay;

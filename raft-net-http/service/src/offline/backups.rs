@@ -21,7 +21,7 @@ use super::{
 };
 
 /// The version of the format of exports.
-pub(crate) const FORMAT: u32 = 1;
+pub(crate) const FORMAT: u32 = 2;
 
 /// What a backup says about itself. Exports contain the names of the fields.
 #[derive(Clone, Copy, Serialize, Deserialize)]

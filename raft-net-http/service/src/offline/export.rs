@@ -1,6 +1,7 @@
 //! The subcommand `export`.
 
 use std::{
+    collections::BTreeMap,
     io::{self, Write},
     path::{Path, PathBuf},
 };
@@ -29,9 +30,11 @@ pub(super) fn run(
     out: &mut dyn Write,
 ) -> Result<String> {
     let (output, input) = (file.as_deref().map(Output::create).transpose()?, Input::open(backup)?);
+    let mut omitted = BTreeMap::new();
     let mut export = |out: &mut dyn Write, is_exact: bool, progress: Progress| {
         let source = Source::open(&input, program.form(), progress)?;
-        write(&mut program, source, &mut Lines::new(out, is_exact))
+        let mut lines = Lines::new(out, is_exact);
+        write(&mut program, source, &mut lines).map(|()| omitted = lines.omitted)
     };
     if let Some(mut output) = output {
         output.write(|out| export(out, !is_lossy, Progress::new("exporting", true)))?;
@@ -41,7 +44,10 @@ pub(super) fn run(
         export(&mut io::sink(), !is_lossy, Progress::new("checking", true))?;
         export(out, false, Progress::new("exporting", is_output_redirected()))?;
     }
-    Ok(String::new())
+    let warn = |(name, rows)| {
+        format!("warning: `{name}` is not in `Store::TABLES`, so its {rows} rows are missing\n")
+    };
+    Ok(omitted.into_iter().map(warn).collect())
 }
 
 fn write(program: &mut Program, source: Source, lines: &mut Lines<'_>) -> Result<()> {
@@ -57,6 +63,11 @@ fn write(program: &mut Program, source: Source, lines: &mut Lines<'_>) -> Result
         write_sessions(&part.sessions, *encoding, *output, lines)
     })?;
     lines.shard = None;
+    lines.counts.0.extend(lines.omitted.clone());
+    // With one line each, `grep -v` for one collection leaves the counts of the others.
+    for count in lines.counts.0.clone() {
+        lines.write(&[("rows", &pack(&BTreeMap::from([count])))])?;
+    }
     lines.write(&[("end", &pack(&true))])
 }
 

@@ -14,6 +14,7 @@ use raft_actor::{
 use super::{
     Result,
     backups::{self, Content, FORMAT, Head, saved, with_sessions},
+    counts::Counts,
     files::{Input, Output, Progress},
     lines::{self, Line, in_field, in_line},
     program::{Data, Form, Program, State, check_version},
@@ -29,10 +30,21 @@ pub(super) fn run(program: Program, file: &Path, out: &Path) -> Result<String> {
     let mut import =
         Import { form: program.form(), version, recode, head: None, has_end: false, parts: BTreeMap::new() };
     let text = input.reader(Progress::new("reading", true))?;
+    let (mut before, mut after) = (Counts::default(), Counts::default());
+    let read_lines = |visit: &mut dyn FnMut(&Line<'_>) -> Result<()>| {
+        lines::read(text, &mut |line| {
+            if let Some(rows) = line.optional::<BTreeMap<String, u64>>("rows")? {
+                before.0.extend(rows);
+                return line.allow(&["rows"]);
+            }
+            after.add(&line.fields);
+            visit(&line)
+        })
+    };
     let head = match program.data {
         Data::Memory(mut state) | Data::Shards(mut state, _) => {
             state.check_codec()?;
-            lines::read(text, &mut |line| import.add(&line))?;
+            read_lines(&mut |line| import.add(line))?;
             import.write(output, &mut *state)?
         }
         #[cfg(feature = "redb")]
@@ -41,9 +53,7 @@ pub(super) fn run(program: Program, file: &Path, out: &Path) -> Result<String> {
                 let is_general = |line: &Line<'_>| {
                     ["export", "session", "idempotency_key", "end"].iter().any(|it| line.find(it).is_some())
                 };
-                lines::read(text, &mut |line| {
-                    if is_general(&line) { import.add(&line) } else { add_row(&line) }
-                })?;
+                read_lines(&mut |line| if is_general(line) { import.add(line) } else { add_row(line) })?;
                 import.head().map(drop)
             });
             let rows = tables.import(super::files::folder_of(out), read)?;
@@ -53,7 +63,7 @@ pub(super) fn run(program: Program, file: &Path, out: &Path) -> Result<String> {
             head
         }
     };
-    Ok(saved(out, head))
+    Ok(after.report(&before) + &saved(out, head))
 }
 
 struct Import {
@@ -120,7 +130,7 @@ impl Import {
 
     fn add_head(&mut self, line: &Line<'_>) -> Result<()> {
         let format: u32 = Line::new(line.number, line.raw("export")?)?.get("format")?;
-        if format != FORMAT {
+        if !(1..=FORMAT).contains(&format) {
             return Err(
                 format!("the export has format {format}, but this build reads {FORMAT}; upgrade it").into()
             );

@@ -11,14 +11,18 @@ const DEPTH_MAX: usize = 120;
 /// Many programs read each number as a float, and would round larger ones.
 const INTEGER_MAX: u128 = (1 << 53) - 1;
 
+/// Gets each whole float with the name of the innermost field around it, and can return other JSON for it.
+type WholeFloat<'a> = &'a mut dyn FnMut(&str, f64) -> Option<String>;
+
 /// Appends a value. With `sorts`, the entries of each map are in the order of their text.
-pub(super) fn write(value: &[u8], sorts: bool, out: &mut String) -> Result<(), Fault> {
-    Writer { all: value, tokens: Tokens(value), sorts, depth_max: usize::MAX }.value(0, out)
+pub(super) fn write(value: &[u8], sorts: bool, out: &mut String, whole: WholeFloat<'_>) -> Result<(), Fault> {
+    Writer { all: value, tokens: Tokens(value), sorts, depth_max: usize::MAX, name: "", whole }.value(0, out)
 }
 
 /// Fails for a value that is too deep for an import.
 pub(super) fn write_for_import(value: &[u8], out: &mut String) -> Result<(), Fault> {
-    Writer { all: value, tokens: Tokens(value), sorts: false, depth_max: DEPTH_MAX }.value(0, out)
+    let (tokens, whole): (_, WholeFloat<'_>) = (Tokens(value), &mut |_, _| None);
+    Writer { all: value, tokens, sorts: false, depth_max: DEPTH_MAX, name: "", whole }.value(0, out)
 }
 
 struct Writer<'a> {
@@ -26,6 +30,8 @@ struct Writer<'a> {
     tokens: Tokens<'a>,
     sorts: bool,
     depth_max: usize,
+    name: &'a str,
+    whole: WholeFloat<'a>,
 }
 
 impl Writer<'_> {
@@ -49,8 +55,8 @@ impl Writer<'_> {
             Token::I64(number) => integer(out, number, number.unsigned_abs().into()),
             Token::U128(number) => integer(out, number, number),
             Token::I128(number) => integer(out, number, number.unsigned_abs()),
-            Token::F32(bits) => float(out, shortest(f32::from_bits(bits))),
-            Token::F64(bits) => float(out, f64::from_bits(bits)),
+            Token::F32(bits) => self.float(out, shortest(f32::from_bits(bits))),
+            Token::F64(bits) => self.float(out, f64::from_bits(bits)),
             Token::Str(text) => put(out, serde_json::Value::from(text)),
             Token::Bytes(bytes) => {
                 put(out, format_args!(r#"{{"$bytes":"{}"}}"#, BASE64_STANDARD.encode(bytes)))
@@ -68,6 +74,15 @@ impl Writer<'_> {
         Ok(())
     }
 
+    fn float(&mut self, out: &mut String, number: f64) {
+        let is_whole = number.fract() == 0.0 && number.abs() <= u64::MAX as f64;
+        match is_whole.then(|| (self.whole)(self.name, number)).flatten() {
+            Some(text) => put(out, text),
+            None if number.is_finite() => put(out, serde_json::Value::from(number)),
+            None => put(out, marked_float(number)),
+        }
+    }
+
     fn map(&mut self, count: usize, depth: usize, out: &mut String) -> Result<(), Fault> {
         let mut ahead = self.tokens;
         let is_object = (0..count).all(|_| {
@@ -81,11 +96,13 @@ impl Writer<'_> {
         let mut entries: Vec<String> = Vec::new();
         for position in 0..count {
             out.push_str(if position == 0 || self.sorts { "" } else { "," });
-            let start = out.len();
+            let (start, outer) = (out.len(), self.name);
+            self.name = if let Token::Str(name) = self.tokens.peek()? { name } else { outer };
             for text in [before, between] {
                 out.push_str(text);
                 self.value(depth, out)?;
             }
+            self.name = outer;
             out.push_str(after);
             if self.sorts {
                 entries.push(out.split_off(start));
@@ -116,12 +133,7 @@ fn shortest(number: f32) -> f64 {
     short.filter(|it| (*it as f32).to_bits() == number.to_bits()).unwrap_or(number.into())
 }
 
-fn float(out: &mut String, number: f64) {
-    match number.is_finite() {
-        true => put(out, serde_json::Value::from(number)),
-        false => {
-            let sign = if number.is_sign_negative() { "-" } else { "" };
-            put(out, format_args!(r#"{{"$float":"{sign}{}"}}"#, number.abs()));
-        }
-    }
+pub(super) fn marked_float(number: f64) -> String {
+    let sign = if number.is_sign_negative() { "-" } else { "" };
+    format!(r#"{{"$float":"{sign}{}"}}"#, number.abs())
 }

@@ -2,6 +2,7 @@
 
 use std::{
     cell::Cell,
+    collections::BTreeMap,
     fmt::Display,
     io::{self, BufReader, Read, Write},
 };
@@ -15,7 +16,7 @@ use raft_actor_client::printable;
 use serde::{Serialize, de::DeserializeOwned};
 
 pub(crate) use super::packing::pack;
-use super::{Result, json, packing::Packed};
+use super::{Result, counts::Counts, floats::WholeFloats, json, packing::Packed};
 
 /// Writes lines.
 pub(crate) struct Lines<'a> {
@@ -25,19 +26,26 @@ pub(crate) struct Lines<'a> {
     /// Each line begins with this shard.
     pub(super) shard: Option<u32>,
     pub(super) sorts: bool,
+    pub(super) counts: Counts,
+    /// The number of rows in each table that a lossy export leaves out.
+    pub(crate) omitted: BTreeMap<String, u64>,
+    /// The floats to mark in the last value that was checked.
+    pub(super) floats: WholeFloats,
 }
 
 impl<'a> Lines<'a> {
     pub(super) fn new(out: &'a mut dyn Write, is_exact: bool) -> Lines<'a> {
-        Lines { out, is_exact, shard: None, sorts: false }
+        let (counts, omitted, floats) = Default::default();
+        Lines { out, is_exact, shard: None, sorts: false, counts, omitted, floats }
     }
 
     pub(crate) fn write(&mut self, fields: &[(&str, &[u8])]) -> Result<()> {
         let mut text = self.shard.map_or(String::new(), |shard| format!(r#","shard":{shard}"#));
         for (name, value) in fields {
             text.extend([",\"", name, "\":"]);
-            json::write(value, self.sorts, &mut text)?;
+            json::write(value, self.sorts, &mut text, &mut |name, number| self.floats.mark(name, number))?;
         }
+        self.counts.add(fields);
         text.replace_range(..1, "{");
         if !text.bytes().all(|byte| byte < 0x7F) {
             text = printable(&text);
@@ -46,12 +54,14 @@ impl<'a> Lines<'a> {
         Ok(self.out.write_all(text.as_bytes())?)
     }
 
-    /// Fails if an import would give another value. `import` decodes one, and encodes it again.
+    /// Precedes the lines of a value. Fails if an import would give another value. `import` decodes one, and
+    /// encodes it again.
     pub(crate) fn check(
-        &self,
+        &mut self,
         value: &[u8],
-        import: impl FnOnce(&[u8]) -> Result<Vec<u8>, Fault>,
+        mut import: impl FnMut(&[u8]) -> Result<Vec<u8>, Fault>,
     ) -> Result<()> {
+        self.floats = WholeFloats::at_risk(value, &mut import);
         if !self.is_exact {
             return Ok(());
         }
@@ -74,14 +84,14 @@ pub(crate) fn inexact(problem: impl Display) -> StateMachineError {
 pub(crate) fn shown(value: &[u8]) -> String {
     let mut text = String::new();
     // The text then simply ends early.
-    let _ = json::write(value, false, &mut text);
+    let _ = json::write(value, false, &mut text, &mut |_, _| None);
     format!("{text:.100}")
 }
 
 /// A line that was read.
 pub(crate) struct Line<'a> {
     pub(crate) number: u64,
-    fields: Vec<(&'a str, &'a [u8])>,
+    pub(super) fields: Vec<(&'a str, &'a [u8])>,
 }
 
 impl<'a> Line<'a> {

@@ -1,4 +1,4 @@
-//! The text of an export, as people save and edit it. The two files are fixtures of format 1.
+//! The text of an export, as people save and edit it. The files are fixtures of each format.
 
 use raft_service::{Conversion, raft_actor::sessions::SessionOutput, store};
 
@@ -6,6 +6,8 @@ use super::{house::*, *};
 
 const MEMORY: &str = include_str!("memory-1.jsonl");
 const STORE: &str = include_str!("store-1.jsonl");
+const MEMORY_2: &str = include_str!("memory-2.jsonl");
+const STORE_2: &str = include_str!("store-2.jsonl");
 
 fn again<P: Program>(program: fn() -> P, text: impl AsRef<[u8]>) -> Result<String, String> {
     let folder = Folder::new();
@@ -53,8 +55,14 @@ fn variants(text: &str) -> Vec<Vec<u8>> {
 
 #[test]
 fn an_import_reads_a_file_however_it_was_saved() {
-    variants(MEMORY).iter().for_each(|text| assert_eq!(again(house::<Price>, text).unwrap(), MEMORY));
-    variants(STORE).iter().for_each(|text| assert_eq!(again(store::builder::<Disk>, text).unwrap(), STORE));
+    [variants(MEMORY), variants(MEMORY_2)]
+        .concat()
+        .iter()
+        .for_each(|text| assert_eq!(again(house::<Price>, text).unwrap(), MEMORY_2));
+    [variants(STORE), variants(STORE_2)]
+        .concat()
+        .iter()
+        .for_each(|text| assert_eq!(again(store::builder::<Disk>, text).unwrap(), STORE_2));
 }
 
 #[test]
@@ -88,7 +96,7 @@ fn an_error_names_the_line_and_the_field() {
         (r#"[5,"Erased"]"#, r#"[9,"Erased"]"#, &["line 7", "the event 9 needs a higher number"]),
         (r#""dropped":0"#, r#""dropped":9"#, &["the event 9 needs a higher number"]),
         (r#"{"end":true}"#, "", &["may be incomplete"]),
-        (r#""format":1"#, r#""format":2,"more":1"#, &["line 1", "format 2"]),
+        (r#""format":1"#, r#""format":3,"more":1"#, &["line 1", "format 3"]),
         (r#""version":2"#, r#""version":3"#, &["line 1", "needs version 3"]),
         (r#""index":10"#, r#""index":0"#, &["line 1", "at least 1"]),
     ];
