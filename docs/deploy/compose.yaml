@@ -18,6 +18,7 @@ x-settings: &settings
   RAFT_SELF_REPAIR: "true"
   RAFT_VOTERS: "3"
   RAFT_HTTP_WORKERS: auto
+  RAFT_IDEMPOTENCY_KEY_LIFETIME: 1h
   # This volume outlasts those of the nodes, but not this machine. For that, name a bucket.
   RAFT_BACKUP_TO: /backups
   # After SIGTERM, /readyz fails for this long while the node still serves.

@@ -101,6 +101,8 @@ spec:
             # Further pods are spares, until `raftctl resize` records another number.
             - name: RAFT_VOTERS
               value: "3"
+            - name: RAFT_IDEMPOTENCY_KEY_LIFETIME
+              value: 1h
             # An empty pod never forms a cluster. Set this to "false" only to create or restore one.
             - name: RAFT_JOIN
               value: "true"

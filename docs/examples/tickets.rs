@@ -87,8 +87,7 @@ impl Queries for Tickets {
 #[actix_web::main]
 async fn main() -> std::process::ExitCode {
     // ANCHOR: start
-    let builder = Service::builder(Tickets::default()).default_setting("idempotency_key_lifetime", "1h");
-    let raft = builder.start_or_exit().await.with_openapi();
+    let raft = Service::start(Tickets::default()).await.with_openapi();
     // ANCHOR_END: start
     raft.with_public_routes("/sales")
         .serve(|app| {

@@ -42,6 +42,7 @@ use crate::{
 };
 
 pub(crate) mod built_in;
+mod keyed;
 mod producer;
 mod queries;
 mod received;

@@ -140,11 +140,11 @@ pub struct Config {
     /// Number of intervals whose scheduled backups stay. At least 1. Default: 7.
     pub backup_keep: u64,
     /// Run as a copy of a cluster, for example to try a backup. The node delivers no outbox, runs no leader
-    /// task, and saves no scheduled backup. Use the same value on every node. Default: false.
+    /// task, and saves no scheduled backup. It ignores `self_repair` and `voters`, so that it joins no other
+    /// cluster. Use the same value on every node. Default: false.
     pub drill: bool,
     /// How long the cluster remembers an idempotency key, from 1 s to 90 days. Only the time with a leader
-    /// counts. `None` means an hour in the routes of the application, and that `/raft/v1/write` ignores the
-    /// header `Idempotency-Key`. Default: None.
+    /// counts. `None` means an hour. Default: None.
     pub idempotency_key_lifetime: Option<Duration>,
     /// Maximum number of idempotency keys. Writes with further keys are refused. At least 1. With shards, the
     /// limit applies to each shard. `None` means 500,000, or 20,000 per shard. Default: None.
@@ -217,6 +217,19 @@ pub struct ConfigError {
 }
 
 impl Config {
+    /// This is public only for `raft-service`.
+    #[doc(hidden)]
+    pub fn key_lifetime(&self) -> Duration {
+        self.idempotency_key_lifetime.unwrap_or(Duration::from_secs(3600))
+    }
+
+    /// With `self_repair`, a drill would prefer a running cluster to its backup. This is public only for
+    /// `raft-net-http`.
+    #[doc(hidden)]
+    pub fn isolating_drill(self) -> Config {
+        if self.drill { Config { self_repair: false, voters: 0, ..self } } else { self }
+    }
+
     pub(crate) fn skips_panics(&self) -> bool {
         self.skip_panics == Some(true)
     }

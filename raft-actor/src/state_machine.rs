@@ -37,9 +37,11 @@ pub(crate) use budget::with_budget;
 #[doc(hidden)]
 pub use database::{DatabaseFailure, DatabaseMonitor, DatabaseWork, SharedMonitor};
 pub use digest::Digest;
+pub(crate) use digest::executable_id;
 #[doc(hidden)]
-pub use digest::{build_of, request_fingerprint};
-pub(crate) use digest::{executable_id, is_same_request};
+pub use digest::{build_of, request_fingerprint, request_hash};
+#[doc(hidden)]
+pub use encoding::says_cannot_decode;
 pub use encoding::{Encoding, check_command};
 pub(crate) use encoding::{
     cannot_decode, check_decodable, encode, encode_or_explain, explain_decoding, explain_encoding,
@@ -248,20 +250,20 @@ pub trait StateMachine: Send + 'static {
         1
     }
 
-    /// For a command that erases personal data, returns a test for the outputs that contain it. Before the
-    /// command is applied, the [sessions](crate::sessions) and the idempotency keys drop each stored output
-    /// that passes the test. A retry of its write then gets `AnswerGone`. Default: `None`.
+    /// For a command that erases personal data, returns a test for the outputs that contain it. The
+    /// [sessions](crate::sessions) and the idempotency keys drop each stored output that passes the test,
+    /// including that of this command. A retry of its write then gets `AnswerGone`. Default: `None`.
     ///
     /// With postcard, the stored outputs decide which writes a session accepts. So there, use this only for
-    /// a command with a new [`since`](StateMachine::since).
+    /// a command with a new [`since`](StateMachine::since), whose own output stays.
     fn erased_outputs(command: &Self::Command) -> Option<impl Fn(&Self::Output) -> bool> {
         let _ = command;
         None::<fn(&Self::Output) -> bool>
     }
 
     /// Returns whether an output says that the command has changed nothing, and can succeed later, as with a
-    /// full outbox. The cluster then does not record the idempotency key of the write, so a retry runs the
-    /// command again. Like `apply`, this must give the same result on every node. Default: `false`.
+    /// full outbox. The node that has received the write then frees its idempotency key, so a retry runs
+    /// the command again. The log records this, so a release can change the rule. Default: `false`.
     fn is_retryable(output: &Self::Output) -> bool {
         let _ = output;
         false
@@ -269,7 +271,7 @@ pub trait StateMachine: Send + 'static {
 
     /// Encodes a command for the log and for other nodes. Default: uses [`StateMachine::ENCODING`].
     ///
-    /// With your own encoding of commands, outputs use postcard.
+    /// With your own encoding of commands, outputs use postcard. [`SerdeMachine`] never calls this method.
     ///
     /// Implement this method if your commands are already bytes, or have a format of their own. The node
     /// keeps the returned bytes in its log cache. If they are a slice of a larger buffer, the whole buffer
@@ -317,7 +319,7 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Replaces the whole state with a snapshot that the function from [`StateMachine::snapshot`] has
-    /// written.
+    /// written. [`SerdeMachine`] does not call this method for its own snapshots.
     ///
     /// # Errors
     ///

@@ -49,7 +49,7 @@ use self::{
 pub use self::{
     check::CommandCheck,
     format::from_json_within,
-    key::{KeyHeader, fingerprint, submit_keyed, submit_keyed_to_shard},
+    key::{KeyHeader, content_hash, fingerprint, submit_keyed, submit_keyed_to_shard},
     whole_floats::WholeFloats,
 };
 pub use self::{
@@ -58,6 +58,8 @@ pub use self::{
     shard_write::{ShardHeader, submit_sharded},
     shards::ShardApi,
 };
+#[doc(hidden)]
+pub use crate::common::body_hash::BodyHash;
 pub use crate::common::failure::Failure;
 use crate::{Endpoint, RequestGuard, compat, nodes::Nodes};
 
@@ -140,7 +142,7 @@ impl<S: BatchStateMachine> Api<S> {
         self
     }
 
-    /// Sets the check that sees each command of a remote client after it is decoded, in any encoding, alone
+    /// Adds a check that sees each command of a remote client after it is decoded, in any encoding, alone
     /// or in a batch. If it returns an error, the client gets that error, and the command reaches no log.
     ///
     /// The check runs on a thread of the server, so it must not block. It does not see the commands that your
@@ -149,7 +151,7 @@ impl<S: BatchStateMachine> Api<S> {
         mut self,
         check: impl Fn(&HttpRequest, &S::Command) -> Result<(), Failure> + Send + Sync + 'static,
     ) -> Api<S> {
-        self.command_check = CommandCheck::new(check);
+        self.command_check.add::<_, false>(check);
         self
     }
 

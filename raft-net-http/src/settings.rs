@@ -33,6 +33,7 @@
 mod backups;
 mod check;
 mod definition;
+mod drill;
 mod file;
 mod ports;
 mod process;
@@ -148,6 +149,7 @@ impl Settings {
     pub fn read(values: &mut Values) -> Settings {
         let mut settings = table::read_node(values);
         settings.raft = raft(values);
+        settings.read_drill(values);
         let Settings { node_id, members, join, .. } = &settings;
         if !join && !members.is_empty() && node_id.0 > 0 && !members.contains_key(node_id) {
             values.report(format!("members: this node ({node_id}) is missing"));
@@ -202,6 +204,7 @@ impl Settings {
         mut builder: NodeBuilder<S>,
     ) -> Result<NodeBuilder<S>, Box<dyn Error>> {
         crate::run::catch_sighup();
+        self.record_drill()?;
         let group = builder.id_in_groups();
         let own_file = |file: &PathBuf| match group {
             Some(group) => file.with_added_extension(group.to_string()),
@@ -251,6 +254,7 @@ impl Settings {
         &self,
         mut builder: ShardedNodeBuilder<S>,
     ) -> Result<ShardedNodeBuilder<S>, Box<dyn Error>> {
+        self.record_drill()?;
         if let Some(file) = self.prepare_backups(None, true)? {
             builder = builder.restore(file);
         }
@@ -359,6 +363,7 @@ impl From<&Settings> for Listen {
         if settings.insecure {
             listen = listen.insecure();
         }
+        listen.restores = settings.restore.is_some() && !settings.join && !settings.raft.drill;
         let mut members: BTreeMap<NodeId, String> = settings.addresses();
         let address: Option<String> = members.remove(&settings.node_id);
         listen.join = (!members.is_empty()).then_some(Join {

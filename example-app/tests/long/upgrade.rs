@@ -473,6 +473,13 @@ fn a_key_protects_its_write_throughout_a_rolling_upgrade() {
         if upgraded > 0 {
             upgrade.restart(upgraded, "TERM", Release::New);
         }
+        if upgraded == 2 {
+            // The last old node must be able to read what was written while it was down.
+            assert!(upgrade.cluster.signal(3, "TERM").success());
+            let key = [("idempotency-key", "3".to_owned())];
+            assert_eq!(upgrade.post(1, "/raft/v1/write", &key, &json!(1)), 3);
+            upgrade.start_node(3, BASELINE);
+        }
         // Each round repeats the earlier keys, and adds one.
         for (sum, node) in (1..=upgraded + 1).flat_map(|sum| [1, 2, 3].map(|node| (sum, node))) {
             let key = [("idempotency-key", sum.to_string())];

@@ -6,7 +6,7 @@ use crate::{
     error::{SessionError, WriteError},
     node::{FeedEvent, Node},
     sessions::{KeyedRequest, SessionOutput, Sessions, built_in::BuiltIn, keys::KeyUse},
-    state_machine::{BatchStateMachine, StateMachineError},
+    state_machine::{BatchStateMachine, StateMachineError, explain_encoding},
 };
 
 impl<S: BatchStateMachine> Node<Sessions<S>> {
@@ -35,11 +35,18 @@ impl<S: BatchStateMachine> Node<Sessions<S>> {
         request: KeyedRequest,
         command: S::Command,
     ) -> Result<SessionOutput<S::Output>, WriteError> {
-        let write = BuiltIn::Write(KeyUse::new(request, &self.0.config, false));
-        let encoded = S::encode_command(&command).and_then(|it| write.encode_before(&it));
-        let pending = self.submit_encoded(None, S::since(&command), encoded);
+        let (key, since) = (KeyUse::new(request, &self.0.config, None), S::since(&command));
+        let encoded = S::encode_command(&command)
+            .map_err(|it| WriteError::Rejected { reason: explain_encoding(it) })?;
         drop(command);
-        let (_, output) = pending.result().await?;
+        let send = |built_in: BuiltIn, command: &[u8]| {
+            let pending = self.submit_encoded(None, since, built_in.encode_before(command));
+            async { Ok(pending.result().await?.1) }
+        };
+        let output = key.send(|key| send(BuiltIn::write(key), &encoded)).await?;
+        if matches!(&output, SessionOutput::Output(it) if S::is_retryable(it)) {
+            key.forget(&self.0.runtime, |forget| send(forget, &[])).await;
+        }
         note_refusal(self, &output);
         Ok(output)
     }

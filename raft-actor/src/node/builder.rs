@@ -179,9 +179,11 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
         self
     }
 
-    /// Sets timeouts and limits. Default: [`Config::default`].
+    /// Sets timeouts and limits. Default: [`Config::default`]. A second call can't turn [`Config::drill`]
+    /// off.
     pub fn config(mut self, config: Config) -> NodeBuilder<S> {
-        self.parts.config = config;
+        self.parts.config =
+            Config { drill: config.drill || self.parts.config.drill, ..config }.isolating_drill();
         self
     }
 

@@ -7,8 +7,11 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::keys::KeyUse;
-use crate::state_machine::{StateMachineError, encode};
+use super::keys::{KeyUse, LoggedKey};
+use crate::{
+    state_machine::{StateMachineError, encode},
+    types::ClusterTime,
+};
 
 /// Follows the variants of a `SessionCommand`.
 const TAG: u8 = 4;
@@ -16,7 +19,7 @@ const TAG: u8 = 4;
 /// Logs contain these variants, so add new ones at the end.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum BuiltIn {
-    /// The application's command follows.
+    /// The application's command follows. The build that applies it decides whether to record the key.
     Write(KeyUse),
     /// Binds a key to its request, in another shard than that of the write.
     Claim(KeyUse),
@@ -26,12 +29,40 @@ pub(crate) enum BuiltIn {
     },
     /// Removes the claim of a write that its shard has refused at a limit.
     Release(KeyUse),
+    /// Replaces `Write`, and always records the key. This variant begins the second format.
+    SecondWrite(KeyUse),
+    SecondClaim(KeyUse),
+    /// Removes a key whose output is retryable, if it has this expiry.
+    Forget(KeyUse, ClusterTime),
 }
 
 impl BuiltIn {
     #[inline]
     pub(crate) fn begins(bytes: &[u8]) -> bool {
         bytes.first() == Some(&TAG)
+    }
+
+    /// Returns the format that has introduced an encoded command, or 0 if it is not built in.
+    #[inline]
+    pub(crate) fn format_of(bytes: &[u8]) -> u8 {
+        match bytes {
+            [TAG, 4..=u8::MAX, ..] => 2,
+            _ => BuiltIn::begins(bytes).into(),
+        }
+    }
+
+    pub(crate) fn write(key: LoggedKey) -> BuiltIn {
+        match key {
+            LoggedKey::First(key) => BuiltIn::Write(key),
+            LoggedKey::Second(key) => BuiltIn::SecondWrite(key),
+        }
+    }
+
+    pub(crate) fn claim(key: LoggedKey) -> BuiltIn {
+        match key {
+            LoggedKey::First(key) => BuiltIn::Claim(key),
+            LoggedKey::Second(key) => BuiltIn::SecondClaim(key),
+        }
     }
 
     pub(crate) fn encode_before(&self, command: &[u8]) -> Result<Bytes, StateMachineError> {
@@ -46,7 +77,9 @@ impl BuiltIn {
     /// Also returns the application's command. `bytes` must [begin](BuiltIn::begins) with the tag.
     pub(crate) fn take(bytes: &[u8]) -> Result<(BuiltIn, Option<&[u8]>), StateMachineError> {
         match postcard::take_from_bytes::<(u8, BuiltIn)>(bytes)? {
-            ((_, write @ BuiltIn::Write(_)), command) => Ok((write, Some(command))),
+            ((_, write @ (BuiltIn::Write(_) | BuiltIn::SecondWrite(_))), command) => {
+                Ok((write, Some(command)))
+            }
             ((_, other), []) => Ok((other, None)),
             (_, rest) => Err(format!("the command has {} unexpected bytes", rest.len()).into()),
         }

@@ -13,9 +13,11 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{config::Config, error::SessionError, state_machine::is_same_request, types::ClusterTime};
-
-const LIFETIME_DEFAULT: Duration = Duration::from_secs(3600);
+use crate::{
+    config::Config,
+    error::SessionError,
+    types::{ClusterTime, ShardId},
+};
 
 /// The default limits for all keys and for those of one user: without shards, and in each shard.
 const LIMITS_DEFAULT: (u64, u64) = (500_000, 10_000);
@@ -39,6 +41,7 @@ pub struct KeyedRequest {
     pub key: [u8; 16],
     /// `None` for trusted callers, who have no limit of their own.
     pub user: Option<[u8; 8]>,
+    /// Two hashes of 32 bits. A retry has at least one of them in common with the first request.
     pub fingerprint: u64,
 }
 
@@ -55,14 +58,16 @@ pub(crate) struct KeyUse {
 }
 
 impl KeyUse {
-    pub(crate) fn new(request: KeyedRequest, config: &Config, is_sharded: bool) -> KeyUse {
-        let (keys_max, user_keys_max) = if is_sharded { SHARD_LIMITS_DEFAULT } else { LIMITS_DEFAULT };
+    /// With a shard, both hashes cover it. So a claim admits no retry that another shard would apply again.
+    pub(crate) fn new(request: KeyedRequest, config: &Config, shard: Option<ShardId>) -> KeyUse {
+        let (keys_max, user_keys_max) = if shard.is_some() { SHARD_LIMITS_DEFAULT } else { LIMITS_DEFAULT };
         let user_keys_max = config.idempotency_user_keys_max.unwrap_or(user_keys_max);
+        let shard = shard.map_or(0, |it| u64::from(it.0));
         KeyUse {
             id: request.key,
             user: request.user.unwrap_or_default(),
-            fingerprint: request.fingerprint.to_be_bytes(),
-            lifetime: config.idempotency_key_lifetime.unwrap_or(LIFETIME_DEFAULT),
+            fingerprint: request.fingerprint.wrapping_add(shard << 48 | shard).to_be_bytes(),
+            lifetime: config.key_lifetime(),
             keys_max: config.idempotency_keys_max.unwrap_or(keys_max),
             user_keys_max: request.user.map_or(u64::MAX, |_| user_keys_max),
         }
@@ -72,6 +77,32 @@ impl KeyUse {
     pub(crate) fn for_claim(self) -> KeyUse {
         let [keys_max, user_keys_max] = [self.keys_max, self.user_keys_max].map(|max| max.saturating_mul(2));
         KeyUse { keys_max, user_keys_max, ..self }
+    }
+}
+
+/// The key of an entry, with the rules of release 0.1.4 or with today's.
+#[derive(Clone, Copy)]
+pub(crate) enum LoggedKey {
+    First(KeyUse),
+    Second(KeyUse),
+}
+
+impl LoggedKey {
+    pub(crate) fn key(&self) -> &KeyUse {
+        let (LoggedKey::First(key) | LoggedKey::Second(key)) = self;
+        key
+    }
+
+    /// Every replica applies these rules, so they must never change. All releases compute the same lower
+    /// half, so each recognizes the requests of the others.
+    fn repeats(&self, stored: [u8; 8]) -> bool {
+        let own = self.key().fingerprint;
+        match self {
+            // In release 0.1.4, the first two bytes name the build.
+            LoggedKey::First(_) if stored[..2] == own[..2] => stored == own,
+            LoggedKey::First(_) => stored[4..] == own[4..],
+            LoggedKey::Second(_) => stored[..4] == own[..4] || stored[4..] == own[4..],
+        }
     }
 }
 
@@ -184,6 +215,17 @@ impl KeyTable {
         }
     }
 
+    /// Removes a key if it has this expiry, and otherwise returns it. The expiry identifies one write, so
+    /// the key stays while the next write would get the same one.
+    pub(super) fn forget(&mut self, now: ClusterTime, key: &KeyUse, expires: ClusterTime) -> Option<Receipt> {
+        let receipt = self.get(key.id)?.clone();
+        if receipt.expires() != expires || now.after(key.lifetime) == expires {
+            return Some(receipt);
+        }
+        self.remove(&receipt);
+        None
+    }
+
     /// Called for each entry.
     #[inline]
     pub(super) fn expire(&mut self, now: ClusterTime) {
@@ -199,9 +241,14 @@ impl KeyTable {
     }
 
     /// Returns the stored output of a key, or `None` if the key is new, and there is room for it.
-    pub(super) fn earlier(&mut self, now: ClusterTime, key: &KeyUse) -> Result<Option<&[u8]>, SessionError> {
+    pub(super) fn earlier(
+        &mut self,
+        now: ClusterTime,
+        logged: &LoggedKey,
+    ) -> Result<Option<&[u8]>, SessionError> {
+        let key = logged.key();
         if self.expiries.get(&key.id).is_some_and(|expires| *expires >= now) {
-            let receipt = self.get(key.id).filter(|it| is_same_request(it.fingerprint(), key.fingerprint));
+            let receipt = self.get(key.id).filter(|it| logged.repeats(it.fingerprint()));
             return receipt.map(|it| Some(it.output())).ok_or(SessionError::KeyReused);
         }
         loop {
@@ -216,7 +263,7 @@ impl KeyTable {
         }
     }
 
-    /// Stores a key. If the large outputs exceed `budget`, drops those whose keys expire first.
+    /// Stores a key. If the large outputs exceed `budget`, drops the oldest ones.
     pub(super) fn record(&mut self, now: ClusterTime, key: &KeyUse, output: &[u8], budget: u64) {
         let expires = now.after(key.lifetime).0.to_be_bytes();
         let output = if output.len() <= OUTPUT_BYTES_MAX { output } else { &[] };
@@ -224,8 +271,11 @@ impl KeyTable {
         let first = self.get(key.id).filter(|it| it.expires() >= now);
         let fingerprint = first.map_or(key.fingerprint, Receipt::fingerprint);
         self.insert(Receipt([&expires[..], &key.id, &key.user, &fingerprint, output].concat().into()));
+        // A key that outlives this one is from before a reduction of the lifetime.
+        let later = now.after(key.lifetime).0.saturating_add(1).to_be_bytes();
+        let later = (Bound::Included(&later[..]), Bound::Unbounded);
         while self.large_bytes > budget
-            && let Some(oldest) = self.large.first().cloned()
+            && let Some(oldest) = self.large.range::<[u8], _>(later).next().or(self.large.first()).cloned()
         {
             self.drop_output(&oldest);
         }

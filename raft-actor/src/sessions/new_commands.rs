@@ -4,14 +4,16 @@
 use super::{
     SessionCommand, SessionOutput, SessionTable,
     built_in::BuiltIn,
-    keys::KeyUse,
+    keys::LoggedKey,
     table::{Admission, SKIPPED, WriteId, keyed::done},
 };
 use crate::{
     compat::state_machine::Layout,
     state_machine::{
-        Batch, BatchEntry, BatchSource, BatchStateMachine, Position, RecordChange, StateMachineError,
+        Batch, BatchEntry, BatchSource, BatchStateMachine, Encoding, Position, RecordChange,
+        StateMachineError,
     },
+    types::ClusterTime,
 };
 
 /// `W` is the state machine with sessions.
@@ -22,7 +24,9 @@ pub(super) struct NewCommands<'a, 'b, W: BatchStateMachine> {
     /// The session and the sequence number of the last command.
     write: Option<WriteId>,
     /// The position and the idempotency key of the last command, if it has one.
-    key: Option<(Position, KeyUse)>,
+    key: Option<(Position, LoggedKey)>,
+    /// The time of the last command, if it may have to erase its own output.
+    erasure: Option<ClusterTime>,
     /// The position of the last command, if it is in the first layout.
     first_layout: Option<Position>,
     acknowledgement: Option<(String, u64)>,
@@ -36,8 +40,20 @@ impl<'a, 'b, W: BatchStateMachine> NewCommands<'a, 'b, W> {
             budget,
             write: None,
             key: None,
+            erasure: None,
             first_layout: None,
             acknowledgement: None,
+        }
+    }
+
+    /// A command can return the data that it erases. `apply` has consumed it, so this decodes it again.
+    #[cold]
+    fn erase_own_output<S: BatchStateMachine>(&mut self, now: ClusterTime, output: &S::Output) {
+        if let Ok((_, encoded)) = SessionCommand::take(self.batch.encoded_command(), S::outbox_names)
+            && let Ok(command) = S::decode_command(&encoded.to_vec().into())
+            && let Some(is_erased) = S::erased_outputs(&command).filter(|it| it(output))
+        {
+            self.table.erase_outputs(now, S::ENCODING, is_erased);
         }
     }
 
@@ -47,15 +63,20 @@ impl<'a, 'b, W: BatchStateMachine> NewCommands<'a, 'b, W> {
         at: Position,
         command: SessionCommand<S::Command>,
     ) -> Result<Admission<S::Command, S::Output>, StateMachineError> {
-        Ok(match BuiltIn::take(self.batch.encoded_command())?.0 {
-            BuiltIn::Write(key) => {
-                let admission = self.table.admit_keyed(at, S::ENCODING, &key, command);
-                self.key = matches!(admission, Admission::Apply { .. }).then_some((at, key));
-                admission
+        let built_in = BuiltIn::take(self.batch.encoded_command())?.0;
+        let admit = |key: LoggedKey| {
+            let admission = self.table.admit_keyed(at, S::ENCODING, &key, command);
+            self.key = matches!(admission, Admission::Apply { .. }).then_some((at, key));
+            admission
+        };
+        Ok(match built_in {
+            BuiltIn::Write(key) => admit(LoggedKey::First(key)),
+            BuiltIn::SecondWrite(key) => admit(LoggedKey::Second(key)),
+            BuiltIn::Claim(key) => Admission::Answered(self.table.claim(at, &LoggedKey::First(key))),
+            BuiltIn::SecondClaim(key) => Admission::Answered(self.table.claim(at, &LoggedKey::Second(key))),
+            BuiltIn::Forget(key, expires) => {
+                Admission::Answered(self.table.forget_key::<S>(at, &key, expires))
             }
-            BuiltIn::Claim(key) => Admission::Answered(
-                self.table.claim(at, &key).map_or_else(SessionOutput::Refused, |()| done()),
-            ),
             BuiltIn::Release(key) => {
                 self.table.keys.release(&key);
                 Admission::Answered(done())
@@ -89,7 +110,9 @@ where
             Admission::Apply { write, .. } if at.is_skipped => {
                 let key = self.key.take();
                 write.into_iter().for_each(|write| self.table.skipped(write));
-                key.iter().for_each(|(_, key)| self.table.keys.record(at.time, key, SKIPPED, self.budget));
+                if let Some((_, key)) = key {
+                    self.table.keys.record(at.time, key.key(), SKIPPED, self.budget);
+                }
                 self.batch.refuse(write.is_some() || key.is_some());
                 Ok(Some((at, None)))
             }
@@ -100,6 +123,8 @@ where
             Admission::Apply { command, write } => {
                 if let Some(is_erased) = S::erased_outputs(&command) {
                     self.table.erase_outputs(at.time, S::ENCODING, is_erased);
+                    // With postcard, the stored outputs decide which writes a session accepts.
+                    self.erasure = (at.encoding != Encoding::Postcard).then_some(at.time);
                 }
                 self.write = write;
                 self.first_layout = at.is_first_layout().then_some(at);
@@ -121,9 +146,12 @@ where
             (write, _) => self.table.applied(write, &output, self.budget),
         }
         if let Some((at, key)) = self.key.take()
-            && !S::is_retryable(&output)
+            && !(matches!(key, LoggedKey::First(_)) && S::is_retryable(&output))
         {
-            self.table.applied_keyed(at, &key, &output, self.budget);
+            self.table.applied_keyed(at, key.key(), &output, self.budget);
+        }
+        if let Some(now) = self.erasure.take() {
+            self.erase_own_output::<S>(now, &output);
         }
         self.batch.reply(SessionOutput::Output(output));
     }

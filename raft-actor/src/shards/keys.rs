@@ -33,7 +33,12 @@ impl<S: Sharded> ShardedNode<S> {
         let encoded = S::encode_command(&command).map_err(unencodable)?;
         drop(command);
         let home = shard_of(&request.key, shards);
-        Ok(self.0.write_keyed(request, [home, shard], since, encoded).await?.map(Output::take))
+        let key = KeyUse::new(request, &self.0.config, Some(shard));
+        let output = self.0.write_keyed(key, [home, shard], since, encoded).await?.map(Output::take);
+        if matches!(&output, SessionOutput::Output(it) if S::is_retryable(it)) {
+            self.0.forget_key(key, shard).await;
+        }
+        Ok(output)
     }
 }
 
@@ -44,27 +49,30 @@ fn unencodable(error: StateMachineError) -> WriteError {
 impl Router {
     fn write_keyed(
         &self,
-        request: KeyedRequest,
+        key: KeyUse,
         [home, shard]: [ShardId; 2],
         since: u32,
         command: Bytes,
     ) -> BoxFuture<'_, Result<SessionOutput<Output>, WriteError>> {
         Box::pin(async move {
-            let fingerprint = request.fingerprint.wrapping_add(shard.0.into());
-            let key = KeyUse::new(KeyedRequest { fingerprint, ..request }, &self.config, true);
+            let claim = |key| self.send_built_in(home, 1, BuiltIn::claim(key), &[]);
             if home != shard
-                && let refused @ SessionOutput::Refused(_) =
-                    self.send_built_in(home, 1, BuiltIn::Claim(key.for_claim()), &[]).await?
+                && let refused @ SessionOutput::Refused(_) = key.for_claim().send(claim).await?
             {
                 return Ok(refused);
             }
-            let output = self.send_built_in(shard, since, BuiltIn::Write(key), &command).await?;
+            let write = |key| self.send_built_in(shard, since, BuiltIn::write(key), &command);
+            let output = key.send(write).await?;
             // The claims for one full shard would fill all others. If this fails, the claim expires.
             if home != shard && matches!(output, SessionOutput::Refused(TooManyKeys | TooManyKeysOfUser)) {
                 let _ = self.send_built_in(home, 1, BuiltIn::Release(key), &[]).await;
             }
             Ok(output)
         })
+    }
+
+    fn forget_key(&self, key: KeyUse, shard: ShardId) -> BoxFuture<'_, ()> {
+        Box::pin(key.forget(self.runtime(), move |forget| self.send_built_in(shard, 1, forget, &[])))
     }
 
     async fn send_built_in(

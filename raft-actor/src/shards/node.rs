@@ -362,7 +362,7 @@ impl<S: Sharded> ShardedNodeBuilder<S> {
 
     /// Sets the timeouts and limits of all groups. Default: [`Config::default`].
     pub fn config(mut self, config: Config) -> ShardedNodeBuilder<S> {
-        self.parts.config = config;
+        self.parts.config = config.isolating_drill();
         self
     }
 

@@ -146,11 +146,11 @@ pub trait BatchStateMachine: Sized + Send + 'static {
         Some(command)
     }
 
-    /// Returns whether an encoded command is one of the framework that older releases can't decode.
+    /// Returns the format of a command of the framework that older releases can't decode, and otherwise 0.
     #[doc(hidden)]
-    fn is_built_in(command: &[u8]) -> bool {
+    fn built_in_format(command: &[u8]) -> u8 {
         let _ = command;
-        false
+        0
     }
 
     /// Returns when all commits would survive a power failure. Default: returns immediately, because the

@@ -12,8 +12,7 @@ use serde::Serialize;
 pub(crate) use self::executable::executable_id;
 pub(super) use self::hasher::mix;
 use self::hasher::{hash_of, hash_of_bytes};
-pub(crate) use self::request::is_same_request;
-pub use self::request::request_fingerprint;
+pub use self::request::{request_fingerprint, request_hash};
 use super::StateMachineError;
 use crate::status::DigestValue;
 

@@ -154,6 +154,12 @@ pub(crate) fn cannot_decode(node: NodeId, cause: &str) -> String {
     format!("node {node} cannot decode the request ({cause:.300}); upgrade all members, then retry")
 }
 
+/// Recognizes that text, which is all that older leaders send. This is public only for `raft-net-http`.
+pub fn says_cannot_decode(reason: &str) -> bool {
+    let rest = reason.strip_prefix("node ").map(|it| it.trim_start_matches(|it: char| it.is_ascii_digit()));
+    rest.is_some_and(|it| it.starts_with(" cannot decode the request ("))
+}
+
 fn explain(what: &str, error: &StateMachineError) -> String {
     match error.is::<postcard::Error>() {
         true => format!("{what}: {error}; {POSTCARD_LIMITS}"),

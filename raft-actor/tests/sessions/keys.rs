@@ -12,7 +12,7 @@ use raft_actor::{
     error::SessionError,
     outbox,
     sessions::{KeyedRequest, SessionOutput},
-    state_machine::{Batch, BatchEntry, BatchSource, RecordChange, request_fingerprint},
+    state_machine::{Batch, BatchEntry, BatchSource, RecordChange, request_fingerprint, request_hash},
 };
 use raft_actor_testkit::Cluster;
 use serde::{Serialize, Serializer};
@@ -55,7 +55,8 @@ fn count_of(output: Output) -> Result<u64, SessionError> {
 }
 
 async fn write(node: &Node<Sessions<Sizes>>, key: u8, bytes: u32) -> Result<u64, SessionError> {
-    let request = KeyedRequest { key: [key; 16], user: Some([1; 8]), fingerprint: bytes.into() };
+    let request =
+        KeyedRequest { key: [key; 16], user: Some([1; 8]), fingerprint: u64::from(bytes) * 0x1_0000_0001 };
     count_of(node.write_keyed(request, bytes).await.unwrap())
 }
 
@@ -160,6 +161,93 @@ fn the_first_format_of_the_built_in_commands_keeps_its_meaning() {
     assert_eq!(unknown, Err("this build has no outbox named \"sails\"".to_owned()));
 }
 
+/// A key in the log, with this lifetime in seconds, and the limits 100 and 100.
+fn logged_key(id: u8, [body, content]: [u8; 2], seconds: u8) -> Vec<u8> {
+    [&[id; 16][..], &[1; 8], &[body; 4], &[content; 4], &[seconds, 0, 100, 100]].concat()
+}
+
+fn apply_logged(state: &mut Sessions<Sizes>, parts: &[&[u8]]) -> Result<u64, SessionError> {
+    let mut entry = Logged(parts.concat().into(), true, None);
+    state.apply_batch(&mut Batch::new(&mut entry)).unwrap();
+    count_of(entry.2.unwrap())
+}
+
+#[test]
+fn the_second_format_of_the_built_in_commands_keeps_its_meaning() {
+    let state = &mut Sessions::new(Sizes::default());
+    let write = |state: &mut _, id, hashes| apply_logged(state, &[&[4, 4], &logged_key(id, hashes, 1), &[3]]);
+    let retries = [[1, 2], [1, 3], [3, 2], [2, 1]].map(|hashes| write(state, 1, hashes));
+    assert_eq!(retries, [Ok(1), Ok(1), Ok(1), Err(SessionError::KeyReused)]);
+    assert_eq!(apply_logged(state, &[&[4, 0], &logged_key(2, [8, 2], 1), &[3]]), Ok(2));
+    assert_eq!(write(state, 2, [1, 2]), Ok(2), "the key has the first format");
+    let through_old_node = apply_logged(state, &[&[4, 0], &logged_key(1, [8, 2], 1), &[3]]);
+    assert_eq!(through_old_node, Ok(1));
+    assert_eq!(apply_logged(state, &[&[4, 5], &logged_key(3, [5, 5], 1)]), Ok(0));
+    assert_eq!(write(state, 3, [1, 2]), Err(SessionError::KeyReused));
+    // The key expires at 1,000 ms. It stays for another expiry, and while a new key would get the same one.
+    for (seconds, expiry, count) in [(2, [0xe9, 7], 1), (1, [0xe8, 7], 1), (2, [0xe8, 7], 3)] {
+        assert_eq!(apply_logged(state, &[&[4, 6], &logged_key(1, [1, 2], seconds), &expiry]), Ok(0));
+        assert_eq!(write(state, 1, [1, 2]), Ok(count));
+    }
+}
+
+#[test]
+fn after_a_reduction_of_the_lifetime_the_older_outputs_give_way() {
+    let (mut state, megabyte) = (Sessions::new(Sizes::default()), [0xc0, 0x84, 0x3d]);
+    let mut write =
+        |id, seconds| apply_logged(&mut state, &[&[4, 0], &logged_key(id, [1, 1], seconds), &megabyte]);
+    (1..=70).for_each(|id| assert_eq!(write(id, 100), Ok(id.into())));
+    assert_eq!([71, 72, 71, 72, 70].map(|id| write(id, 1)), [71, 72, 71, 72, 70].map(Ok));
+}
+
+#[test]
+fn the_stored_hash_of_a_request_is_the_same_in_every_build() {
+    let request = (HashSet::from([1, 2, 3]), BTreeSet::from([1, 2]), vec![1, 2], HashMap::from([("a", 0.5)]));
+    assert_eq!(request_fingerprint(&request), Ok(13_131_871_370_166_056_614));
+}
+
+/// Accepts every fifth command, and counts these.
+#[derive(Default)]
+struct Crowded(u64);
+
+impl StateMachine for Crowded {
+    type Command = ();
+    type Output = Option<u64>;
+
+    fn apply(&mut self, _: Position, (): ()) -> Option<u64> {
+        self.0 += 1;
+        self.0.is_multiple_of(5).then_some(self.0 / 5)
+    }
+
+    fn is_retryable(output: &Option<u64>) -> bool {
+        output.is_none()
+    }
+}
+
+#[test]
+fn concurrent_retries_after_refusals_never_free_the_key_of_a_success() {
+    for seed in 0..20 {
+        simulate_on_one_machine(seed, async move |runtime| {
+            let machine = || Sessions::new(Crowded::default());
+            let cluster = Cluster::start(runtime, 3, Config::default(), machine).await.unwrap();
+            cluster.leader().await;
+            let request = KeyedRequest { key: [1; 16], user: None, fingerprint: 0 };
+            let client = async |number: u64| {
+                let mut last = None;
+                for _ in 0..12 {
+                    cluster.sleep(Duration::from_millis(number * seed % 7)).await;
+                    last =
+                        cluster.node(raft_actor::NodeId(number % 3 + 1)).write_keyed(request, ()).await.ok();
+                }
+                last
+            };
+            let outputs = futures_util::future::join_all((0..6).map(client)).await;
+            assert_eq!(outputs, vec![Some(SessionOutput::Output(Some(1))); 6]);
+            cluster.shutdown().await;
+        });
+    }
+}
+
 /// Returns whether the state takes all claims of a key for retries of the first.
 fn is_retry<const N: usize>(fingerprints: [u64; N]) -> bool {
     let mut state = Sessions::new(Sizes::default());
@@ -172,38 +260,12 @@ fn is_retry<const N: usize>(fingerprints: [u64; N]) -> bool {
 }
 
 #[test]
-fn empty_fields_tell_requests_apart_only_within_a_build() {
-    #[derive(Serialize)]
-    #[serde(untagged)]
-    enum Change {
-        Price {
-            cents: u32,
-        },
-        Stock {
-            pieces: u32,
-        },
-        Listing {
-            #[serde(skip_serializing_if = "Clone::clone")]
-            is_public: bool,
-        },
-    }
-    for pair in [
-        [Change::Price { cents: 0 }, Change::Stock { pieces: 0 }],
-        [true, false].map(|is_public| Change::Listing { is_public }),
-    ] {
-        let [one, other] = pair.map(|it| request_fingerprint(&it).unwrap());
-        assert!(is_retry([one, one]) && !is_retry([one, other]));
-        let in_another_build = other ^ (1 << 48);
-        assert!(is_retry([one, in_another_build, one ^ (1 << 48)]));
-        assert!(!is_retry([one, in_another_build ^ 1]));
-    }
-    #[derive(Serialize)]
-    struct Mute {
-        is_muted: bool,
-    }
-    let types =
-        [request_fingerprint(&Mute { is_muted: false }), request_fingerprint(&Change::Price { cents: 0 })];
-    assert!(!is_retry(types.map(Result::unwrap)));
+fn in_the_first_format_the_middle_of_a_fingerprint_counts_only_within_a_build() {
+    let (one, other) = (7, 7 | 1 << 32);
+    assert!(is_retry([one, one]) && !is_retry([one, other]));
+    let in_another_build = other ^ (1 << 48);
+    assert!(is_retry([one, in_another_build, one ^ (1 << 48)]));
+    assert!(!is_retry([one, in_another_build ^ 1]));
 }
 
 #[test]
@@ -235,7 +297,7 @@ fn across_builds_a_fingerprint_ignores_only_empty_fields() {
     let others = [old(vec![1, 2]), old(vec![2, 1]), old(vec![1, 2, 0]), new(vec![1, 2], Some(0))];
     assert_eq!(BTreeSet::from(others).len(), 4);
     let values = [0.into(), "".into(), false.into(), serde_json::json!([])].map(|value| Any { value });
-    assert_eq!(BTreeSet::from(values.map(|it| request_fingerprint(&it).unwrap())).len(), 4);
+    assert_eq!(BTreeSet::from(values.map(|it| request_hash(&it).unwrap())).len(), 4);
 }
 
 #[test]

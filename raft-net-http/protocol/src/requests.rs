@@ -56,7 +56,7 @@ pub const SESSION_HEADER: &str = "raft-session";
 pub const SEQUENCE_HEADER: &str = "raft-sequence";
 /// The lowest number of a write whose answer the client still needs. Optional.
 pub const LOWEST_AWAITED_HEADER: &str = "raft-lowest-awaited";
-/// The idempotency key of a write, which replaces a session. It needs the setting `idempotency_key_lifetime`.
+/// The idempotency key of a write, which replaces a session.
 pub const IDEMPOTENCY_KEY_HEADER: &str = "idempotency-key";
 /// How recent the answer to a query must be: a [`Consistency`](raft_actor::Consistency). Optional.
 pub const CONSISTENCY_HEADER: &str = "raft-consistency";

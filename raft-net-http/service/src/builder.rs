@@ -3,6 +3,7 @@
 use std::{
     error::Error,
     future::ready,
+    path::Path,
     process::{self, ExitCode},
 };
 
@@ -23,8 +24,10 @@ use raft_net_http::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    defaults::{for_service, with_default},
-    form, logging,
+    defaults::{Defaults, for_service},
+    form,
+    initial_state::InitialState,
+    logging,
     offline::{self, program::Program},
     service::{CustomService, Service},
     storage::{self, Files},
@@ -57,6 +60,7 @@ impl<S: StateMachine + Serialize + DeserializeOwned> Service<S> {
             |machine| Program::in_memory(machine.expect(IN_MEMORY), Some(Codec::SERDE)),
         );
         builder.files = Files::LogAndSnapshots;
+        builder.initial_state = Some(|data, machine| InitialState::in_memory(data, machine, &Codec::SERDE));
         builder
     }
 }
@@ -93,6 +97,8 @@ fn start_error(error: StartError) -> Box<dyn Error> {
 /// A change to the builder of the node. That builder needs the node id, which comes with the settings.
 type Step<M> = Box<dyn FnOnce(NodeBuilder<Sessions<M>>) -> NodeBuilder<Sessions<M>> + Send>;
 
+type CheckInitialState<M> = fn(&Path, &M) -> Result<InitialState, String>;
+
 pub(crate) enum Machine<M> {
     Ready(M),
     /// Opens a state in the data directory that must match the log. Once a leader has responded, it gets the
@@ -108,8 +114,11 @@ pub struct ServiceBuilder<S, M: BatchStateMachine = SerdeMachine<S>> {
     state: fn(&M) -> &S,
     /// Describes the application for the subcommands. A state on disk has no instance yet.
     program: fn(Option<M>) -> Program,
+    pub(crate) initial_state: Option<CheckInitialState<M>>,
+    /// Returns a notice about the data that this build can't reach.
+    pub(crate) unlisted_tables: fn(&M) -> Option<String>,
     settings: Option<Settings>,
-    defaults: Vec<Definition>,
+    defaults: Defaults,
     steps: Vec<Step<M>>,
     has_storage: bool,
     has_snapshots: bool,
@@ -129,8 +138,10 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
             machine,
             state,
             program,
+            initial_state: None,
+            unlisted_tables: |_| None,
             settings: None,
-            defaults: Vec::new(),
+            defaults: Defaults::default(),
             steps: Vec::new(),
             has_storage: false,
             has_snapshots: false,
@@ -152,7 +163,7 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
     /// There is no such setting, or it is required.
     #[track_caller]
     pub fn default_setting(mut self, name: &str, value: &'static str) -> ServiceBuilder<S, M> {
-        self.defaults.push(with_default(name, value));
+        self.defaults.add(name, value);
         self
     }
 
@@ -190,7 +201,7 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         self = self.run_subcommand();
         self.early_exit = Some(exit_on_early_signal());
         let (settings, own) =
-            Settings::of_this_process_with_own(&[&self.defaults, own].concat(), read, self.check());
+            Settings::of_this_process_with_own(&self.defaults.with_own(own), read, self.check());
         (self.settings(settings), own)
     }
 
@@ -298,7 +309,9 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
             },
         };
         let machine = machine.map_err(|error| error as Box<dyn Error>)?;
-        let database = machine.database_monitor();
+        let check = self.initial_state.filter(|_| !self.has_storage);
+        let initial_state = check.map(|check| check(&settings.data, &machine)).transpose()?;
+        let (database, unlisted) = (machine.database_monitor(), (self.unlisted_tables)(&machine));
         let mut builder = settings
             .configure(Node::builder(settings.node_id, Sessions::new(machine)))?
             .transport(settings.transport().with_sharding(false));
@@ -316,6 +329,16 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
             let alarm = |message: String| Alarm::new(Impact::Warning, "no_space_for_copy", message);
             service = service.with_alarms(move || ready(Vec::from_iter(database.space_warning().map(alarm))));
         }
+        let endpoint = service.server.endpoint.clone();
+        self.defaults.warn_if_ignored(&endpoint, service.node().config());
+        unlisted.inspect(|message| endpoint.warn("tables_are_unlisted", message));
+        match initial_state {
+            // A new replica would replay the log with the new capacity. A snapshot has the stored one.
+            Some(state) if has_store && state.has_changed() => {
+                service.node().compact_first_entry(Box::new(move || state.record(&endpoint)));
+            }
+            state => state.into_iter().for_each(|state| state.record(&endpoint)),
+        }
         service.admin().report_startup_repairs(repairs);
         Ok(service)
     }
@@ -325,6 +348,12 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
     pub async fn start_or_exit(self) -> Service<S, M> {
         let (builder, settings) = self.take_settings();
         if settings.witness {
+            if !builder.steps.is_empty() {
+                logging::start();
+                tracing::warn!(
+                    "a witness ignores the builder's parts, and uses the default storage and transport"
+                );
+            }
             exit(serve_witness(&settings).await);
         }
         builder.settings(settings).start().await.unwrap_or_else(|error| exit(cannot_start(error)))

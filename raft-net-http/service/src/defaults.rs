@@ -1,20 +1,52 @@
 //! Other defaults for the settings of the framework.
 
+use raft_actor::Config;
 use raft_net_http::{
-    Settings,
+    Endpoint, Settings,
     settings::{DEFINITIONS, Definition},
 };
 
-#[track_caller]
-pub(crate) fn with_default(name: &str, default: &'static str) -> Definition {
-    match DEFINITIONS.iter().find(|it| it.name == name && !it.required) {
-        Some(definition) => Definition { default, ..*definition },
-        None => panic!("the framework has no optional setting with the name `{name}`"),
+#[derive(Default)]
+pub(crate) struct Defaults {
+    all: Vec<Definition>,
+    /// How many there were when the builder read the settings.
+    used: usize,
+}
+
+impl Defaults {
+    #[track_caller]
+    pub(crate) fn add(&mut self, name: &str, default: &'static str) {
+        match DEFINITIONS.iter().find(|it| it.name == name && !it.required) {
+            Some(definition) => self.all.push(Definition { default, ..*definition }),
+            None => panic!("the framework has no optional setting with the name `{name}`"),
+        }
+    }
+
+    pub(crate) fn with_own(&mut self, own: &[Definition]) -> Vec<Definition> {
+        self.used = self.all.len();
+        [&self.all, own].concat()
+    }
+
+    /// Reports the settings that have not reached the `config` of the node.
+    pub(crate) fn warn_if_ignored(&self, endpoint: &Endpoint, config: &Config) {
+        // `for_service` has set this field.
+        if config.skip_panics.is_none() {
+            let message = "`configure` has replaced the whole `Config`, so the node ignores its settings. \
+                           Use `default_setting`.";
+            endpoint.warn("settings_are_ignored", message);
+        } else if let Some(Definition { name, .. }) = self.all.get(self.used) {
+            let message = format!(
+                "The default for `{name}` has no effect. Call `default_setting` before `read_settings`, and \
+                 not together with `settings`."
+            );
+            endpoint.warn("settings_are_ignored", &message);
+        }
     }
 }
 
 /// Applies the defaults of a service that also hold for settings which the program has read itself.
 pub(crate) fn for_service(mut settings: Settings) -> Settings {
     settings.raft.skip_panics.get_or_insert(true);
+    settings.raft = settings.raft.isolating_drill();
     settings
 }

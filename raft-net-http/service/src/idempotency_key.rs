@@ -1,35 +1,53 @@
 //! The idempotency key of a request.
 
-use std::future::{Ready, ready};
+use std::{
+    future::{Ready, ready},
+    sync::Arc,
+};
 
-use actix_web::{FromRequest, HttpRequest, dev::Payload};
-use raft_actor::sessions::KeyedRequest;
-use raft_actor_client::{ApiError, error::ErrorKind};
-use raft_net_http::api::{KeyHeader, fingerprint};
+use actix_web::{FromRequest, HttpMessage, HttpRequest, dev::Payload};
+use raft_actor::{BatchStateMachine, sessions::KeyedRequest};
+use raft_actor_client::{
+    ApiError,
+    error::{Done, ErrorKind},
+};
+use raft_net_http::{
+    Endpoint,
+    api::{BodyHash, Failure, KeyHeader, content_hash, fingerprint},
+};
 use serde::Serialize;
 
-use crate::error::Error;
+use crate::{error::Error, first_write::FirstWrites, malformed_header};
 
 /// The header `Idempotency-Key` of a request, for [`Service::write_once`](crate::Service::write_once) and
 /// [`ShardedService::write_once`](crate::ShardedService::write_once). It is an extractor for actix-web and
 /// axum.
 ///
 /// If the header is missing or malformed, the request fails with status 400 before the handler runs. A key
-/// has 1 to 255 printable ASCII characters, with or without quotes around them.
+/// has 1 to 255 printable ASCII characters, with or without quotes around them. In an `Option` of actix-web,
+/// a malformed key is `None`, and the handler's `write` fails instead.
 #[derive(Clone, Debug)]
 pub struct IdempotencyKey {
     header: KeyHeader,
-    /// Identifies the method, the path and the query: the part of their fingerprint that all builds share.
+    /// Identifies the method, the path and the query.
     route: u32,
+    body: BodyHash,
     content: Option<u64>,
+    /// The writes of the request, by user.
+    writes: Arc<FirstWrites>,
 }
 
 impl IdempotencyKey {
-    pub(crate) fn new(header: Option<KeyHeader>, route: [&str; 3]) -> Result<IdempotencyKey, Error> {
+    pub(crate) fn new(
+        header: Option<KeyHeader>,
+        route: [&str; 3],
+        body: BodyHash,
+        writes: Arc<FirstWrites>,
+    ) -> Result<IdempotencyKey, Error> {
         let missing =
             "the request needs the header Idempotency-Key; send a new UUID, and repeat it in a retry";
         let header = header.ok_or_else(|| ApiError::new(ErrorKind::Invalid, missing))?;
-        Ok(IdempotencyKey { header, route: fingerprint(&route)? as u32, content: None })
+        Ok(IdempotencyKey { header, route: fingerprint(&route)? as u32, body, content: None, writes })
     }
 
     /// Returns the key, without quotes.
@@ -37,8 +55,8 @@ impl IdempotencyKey {
         self.header.as_str()
     }
 
-    /// Recognizes a retry by `content`, such as the body, and not by the command. Use this if your handler
-    /// puts a date, a salt or a random id into the command.
+    /// Compares `content` instead of the command, if a retry does not have the same body. Use this if your
+    /// handler puts a date or a random id into the command, and clients can encode a retry differently.
     ///
     /// # Errors
     ///
@@ -47,9 +65,32 @@ impl IdempotencyKey {
         Ok(IdempotencyKey { content: Some(fingerprint(content)?), ..self })
     }
 
-    pub(crate) fn request(self, user: &[u8], command: &impl Serialize) -> Result<KeyedRequest, Error> {
-        let content = self.content.map_or_else(|| fingerprint(command), Ok)?;
-        Ok(self.header.request(Some(user), content ^ u64::from(self.route)))
+    pub(crate) async fn write<M: BatchStateMachine, F: Future<Output = Result<M::Output, Failure>>>(
+        self,
+        endpoint: &Endpoint,
+        user: impl AsRef<[u8]>,
+        command: M::Command,
+        submit: impl FnOnce(KeyedRequest, M::Command) -> F,
+    ) -> Result<M::Output, Error> {
+        let hash = content_hash(&command)?;
+        let content = self.content.map_or_else(|| fingerprint(&command), Ok)?;
+        let request = self.request(user.as_ref(), content);
+        let user = u64::from_be_bytes(request.user.unwrap_or_default());
+        let write = self.writes.begin(user, hash, self.content.is_some(), endpoint)?;
+        let result = submit(request, command).await;
+        write.end(match &result {
+            Ok(output) if M::is_retryable(output) => Done::No,
+            Ok(_) => Done::Yes,
+            Err(Failure(error)) => error.done,
+        });
+        Ok(result?)
+    }
+
+    fn request(&self, user: &[u8], content: u64) -> KeyedRequest {
+        // Without a body, the content of `for_content` comes from the headers.
+        let body = self.body.get().filter(|_| !(self.content.is_some() && self.body.is_empty()));
+        let [high, low] = [body.unwrap_or((content >> 32) as u32), content as u32].map(|it| it ^ self.route);
+        self.header.request(Some(user), u64::from(high) << 32 | u64::from(low))
     }
 }
 
@@ -57,10 +98,11 @@ impl FromRequest for IdempotencyKey {
     type Error = Error;
     type Future = Ready<Result<IdempotencyKey, Error>>;
 
-    fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
+    fn from_request(request: &HttpRequest, payload: &mut Payload) -> Self::Future {
         let route = [request.method().as_str(), request.path(), request.query_string()];
-        ready(
-            KeyHeader::of(request).map_err(Error::from).and_then(|header| IdempotencyKey::new(header, route)),
-        )
+        let body = BodyHash::watch(request, payload).unwrap_or_default();
+        let writes = request.extensions_mut().get_or_insert_with(Arc::<FirstWrites>::default).clone();
+        let header = KeyHeader::of(request).inspect_err(|error| malformed_header::note(request, error));
+        ready(header.map_err(Error::from).and_then(|header| IdempotencyKey::new(header, route, body, writes)))
     }
 }

@@ -10,10 +10,13 @@ mod defaults;
 mod embedding;
 mod error;
 mod event_stream;
+mod first_write;
 mod form;
 mod idempotency_key;
+mod initial_state;
 mod leading;
 mod logging;
+mod malformed_header;
 mod offline;
 #[cfg(feature = "openapi")]
 mod openapi;

@@ -10,7 +10,7 @@ use std::{
 use actix_web::{FromRequest, HttpRequest, dev::Payload, error::ErrorInternalServerError, web};
 use raft_actor::{BatchStateMachine, Sharded};
 use raft_actor_admin::Admin;
-use raft_net_http::{Embedded, ShardApi, api::CommandCheck};
+use raft_net_http::{Embedded, ShardApi};
 
 use crate::{
     error::Error,
@@ -20,7 +20,7 @@ use crate::{
 };
 
 impl<S: 'static, M: BatchStateMachine> Service<S, M> {
-    /// Sets the check that sees each command sent to `/raft/v1/write`, in any encoding, alone or in a batch.
+    /// Adds a check that sees each command sent to `/raft/v1/write`, in any encoding, alone or in a batch.
     /// That route does not pass through your handlers. If the check returns an error, the client gets that
     /// error, and the command never reaches the log.
     ///
@@ -31,7 +31,7 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
         mut self,
         check: impl Fn(&HttpRequest, &M::Command) -> Result<(), Error> + Send + Sync + 'static,
     ) -> Service<S, M> {
-        ServerParts::make_mut(&mut self.server).command_check = command_check(check);
+        add_check(&mut self.server, check);
         self
     }
 
@@ -46,7 +46,7 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
         mut self,
         routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static,
     ) -> Service<S, M> {
-        ServerParts::make_mut(&mut self.server).own_api = Some(with_handle(self.clone(), routes));
+        ServerParts::restrict(&mut self.server).own_api = Some(with_handle(self.clone(), routes));
         self
     }
 
@@ -97,7 +97,7 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
         mut self,
         check: impl Fn(&HttpRequest, &M::Command) -> Result<(), Error> + Send + Sync + 'static,
     ) -> ShardedService<S, M> {
-        ServerParts::make_mut(&mut self.server).command_check = command_check(check);
+        add_check(&mut self.server, check);
         self
     }
 
@@ -111,7 +111,7 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
             ShardApi::new(self.node(), &self.server.endpoint).with_guard(self.settings().admin_guard());
         let own: Routes = with_handle(self.clone(), routes);
         let all: Routes = Arc::new(move |app| own(app.configure(api.map_routes())));
-        ServerParts::make_mut(&mut self.server).own_api = Some(all);
+        ServerParts::restrict(&mut self.server).own_api = Some(all);
         self
     }
 
@@ -138,10 +138,13 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
     }
 }
 
-fn command_check<C: 'static>(
+fn add_check<C: 'static>(
+    server: &mut Arc<ServerParts>,
     check: impl Fn(&HttpRequest, &C) -> Result<(), Error> + Send + Sync + 'static,
-) -> CommandCheck {
-    CommandCheck::new(move |request, command| check(request, command).map_err(|error| error.for_client()))
+) {
+    let checks = &mut ServerParts::restrict(server).command_check;
+    checks
+        .add::<C, true>(move |request, command| check(request, command).map_err(|error| error.for_client()));
 }
 
 /// Makes `handle` available to the handlers of `routes`.

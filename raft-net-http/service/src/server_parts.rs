@@ -3,7 +3,14 @@
 //! Nothing here has a type parameter, and the futures are boxed. So an application does not compile the
 //! server again.
 
-use std::{process::ExitCode, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    process::ExitCode,
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use actix_web::{HttpResponse, web};
 use raft_actor::{
@@ -76,6 +83,9 @@ pub(crate) struct ServerParts {
     pub(crate) admin: Admin,
     pub(crate) public: PublicPaths,
     embedded: Embedded,
+    /// Whether any handle of the node has a check or its own client API.
+    is_restricted: Arc<AtomicBool>,
+    leader_tasks: Arc<Mutex<BTreeSet<&'static str>>>,
 }
 
 impl ServerParts {
@@ -100,12 +110,30 @@ impl ServerParts {
             admin,
             public,
             embedded,
+            is_restricted: Arc::default(),
+            leader_tasks: Arc::default(),
         }
     }
 
     /// Keeps the code that clones the parts out of the application's crate.
     pub(crate) fn make_mut(parts: &mut Arc<ServerParts>) -> &mut ServerParts {
         Arc::make_mut(parts)
+    }
+
+    /// Does the same for a change that keeps some commands of clients out of the log.
+    pub(crate) fn restrict(parts: &mut Arc<ServerParts>) -> &mut ServerParts {
+        parts.is_restricted.store(true, Ordering::Relaxed);
+        Arc::make_mut(parts)
+    }
+
+    pub(crate) fn note_leader_task(&self, name: &'static str) {
+        if !self.leader_tasks.lock().unwrap_or_else(PoisonError::into_inner).insert(name) {
+            let message = format!(
+                "The leader runs the task `{name}` several times at once. Call `while_leading` outside the \
+                 function for the routes, which runs in each HTTP worker, or give each task its own name."
+            );
+            self.endpoint.warn("task_is_repeated", &message);
+        }
     }
 
     /// Serves the routes of the framework, and then those of the application.
@@ -142,6 +170,13 @@ impl ServerParts {
     }
 
     fn mount_framework(&self, app: &mut web::ServiceConfig) {
+        let distrusts_callers = self.is_restricted.load(Ordering::Relaxed) || !self.public.is_empty();
+        if distrusts_callers && self.command_check.is_empty() && self.own_api.is_none() {
+            let message = "Callers with the role `client` can send any command to /raft/v1/write, past the \
+                           handlers. Call `with_command_check` or `with_client_api` before `serve` or \
+                           `routes`.";
+            self.endpoint.warn("commands_are_unchecked", message);
+        }
         self.command_check.install(app);
         match &self.own_api {
             // An application's routes must not hide the admin routes. Those of `ShardApi` replace some.

@@ -7,6 +7,7 @@ use raft_actor::{
     Sessions, StateMachineError, sessions::SessionCommand, status::Alarm,
 };
 use raft_actor_admin::{Admin, prometheus_client::registry::Registry};
+use raft_actor_client::error::Done;
 use raft_net_http::{
     Api, Endpoint, Settings,
     api::{submit_in, submit_keyed},
@@ -91,21 +92,24 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// Does the same as [`Service::write`] in the session of a request. The command is applied once, however
     /// often the client retries. If the request names no session, this is a plain write.
     ///
-    /// A session identifies a write by its sequence number, so call this at most once per request.
+    /// A session identifies a write by its sequence number, so a second command of one request fails.
     ///
     /// # Errors
     ///
     /// The same as [`Service::write`], or the session has expired or no longer has the output.
     pub async fn write_in(&self, session: Session, command: M::Command) -> Result<M::Output, Error> {
-        Ok(submit_in(&self.node, session.0, command).await?)
+        let write = session.begin(&self.server, &command)?;
+        let output = submit_in(&self.node, session.headers, command).await?;
+        write.into_iter().for_each(|write| write.end(Done::Yes));
+        Ok(output)
     }
 
     /// Does the same as [`Service::write`] once for each idempotency key of a user. A retry gets the first
     /// output, on any node, for as long as the setting `idempotency_key_lifetime` says. Default: one hour.
     ///
     /// `user` identifies the caller that you have authenticated. Each user has separate keys, so none can get
-    /// the output of another. A retry must have the same method, path, query and command, or else the same
-    /// [content](IdempotencyKey::for_content). Call this at most once per request.
+    /// the output of another. A retry has the same method, path and query, and the same body or command.
+    /// A key protects one write, so a second command of one request and user fails.
     ///
     /// The first key needs release 0.1.4 on every member, and ends downgrades to earlier ones.
     ///
@@ -119,8 +123,8 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
         user: impl AsRef<[u8]>,
         command: M::Command,
     ) -> Result<M::Output, Error> {
-        let request = key.request(user.as_ref(), &command)?;
-        Ok(submit_keyed(&self.node, request, command).await?)
+        let submit = |request, command| submit_keyed(&self.node, request, command);
+        key.write::<M, _>(&self.server.endpoint, user, command, submit).await
     }
 
     /// Reads the state, including every write that succeeded before the read began (a linearizable read). The
@@ -229,6 +233,7 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
         name: &'static str,
         mut task: impl FnMut(Leading<S, M>) -> T + Send + 'static,
     ) {
+        self.server.note_leader_task(name);
         let state = self.state;
         self.node.while_leading(name, move |leading| task(Leading { leading, state }));
     }

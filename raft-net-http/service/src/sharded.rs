@@ -9,6 +9,7 @@ use raft_actor::{
     status::Alarm,
 };
 use raft_actor_admin::{Admin, prometheus_client::registry::Registry};
+use raft_actor_client::error::Done;
 use raft_net_http::{
     Endpoint, Settings, ShardApi,
     api::{submit_keyed_to_shard, submit_sharded},
@@ -85,14 +86,17 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
     /// plain write.
     ///
     /// A session belongs to one shard, which the request names in the header `raft-shard`. A session
-    /// identifies a write by its sequence number, so call this at most once per request.
+    /// identifies a write by its sequence number, so a second command of one request fails.
     ///
     /// # Errors
     ///
     /// The same as [`ShardedService::write`], or the header is missing or names another shard, or the session
     /// has expired or no longer has the output.
     pub async fn write_in(&self, session: Session, command: M::Command) -> Result<M::Output, Error> {
-        Ok(submit_sharded(&self.node, session.0, session.1, command).await?)
+        let write = session.begin(&self.server, &command)?;
+        let output = submit_sharded(&self.node, session.headers, session.shard, command).await?;
+        write.into_iter().for_each(|write| write.end(Done::Yes));
+        Ok(output)
     }
 
     /// Does the same as [`Service::write_once`](crate::Service::write_once), also if the shard moves. This
@@ -108,8 +112,8 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
         user: impl AsRef<[u8]>,
         command: M::Command,
     ) -> Result<M::Output, Error> {
-        let request = key.request(user.as_ref(), &command)?;
-        Ok(submit_keyed_to_shard(&self.node, request, command).await?)
+        let submit = |request, command| submit_keyed_to_shard(&self.node, request, command);
+        key.write::<M, _>(&self.server.endpoint, user, command, submit).await
     }
 
     /// Sends a query to its shard, and returns the answer. The read is linearizable.

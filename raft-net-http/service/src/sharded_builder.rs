@@ -17,7 +17,8 @@ use raft_net_http::{
 
 use crate::{
     builder::exit,
-    defaults::{for_service, with_default},
+    defaults::{Defaults, for_service},
+    initial_state::InitialState,
     logging,
     offline::{self, program::Program},
     sharded::{CustomShardedService, ShardedService},
@@ -75,7 +76,7 @@ pub struct ShardedServiceBuilder<S, M: Sharded = SerdeMachine<S>> {
     initial_groups: u32,
     shards: u32,
     settings: Option<Settings>,
-    defaults: Vec<Definition>,
+    defaults: Defaults,
     runtime: Option<SharedRuntime>,
     transport: Option<WithTransport>,
     storage: Option<WithStorage<M>>,
@@ -90,7 +91,7 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
             initial_groups: INITIAL_GROUPS,
             shards: SHARDS,
             settings: None,
-            defaults: Vec::new(),
+            defaults: Defaults::default(),
             runtime: None,
             transport: None,
             storage: None,
@@ -123,7 +124,7 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
     /// There is no such setting, or it is required.
     #[track_caller]
     pub fn default_setting(mut self, name: &str, value: &'static str) -> ShardedServiceBuilder<S, M> {
-        self.defaults.push(with_default(name, value));
+        self.defaults.add(name, value);
         self
     }
 
@@ -140,8 +141,7 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
         self = self.run_subcommand();
         self.early_exit = Some(exit_on_early_signal());
         let check = |settings: &Settings| storage::check_sharded(settings, self.storage.is_none());
-        let (settings, own) =
-            Settings::of_this_process_with_own(&[&self.defaults, own].concat(), read, check);
+        let (settings, own) = Settings::of_this_process_with_own(&self.defaults.with_own(own), read, check);
         (self.settings(settings), own)
     }
 
@@ -205,6 +205,8 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
         };
         let repair =
             if uses_files { storage::repair(&settings, storage::Files::Shards).await? } else { None };
+        let check = |codec| InitialState::in_memory(&settings.data, &M::default(), &codec);
+        let initial_state = M::CODEC.filter(|_| uses_files).map(check).transpose()?;
         let builder: ShardedNodeBuilder<M> = match self.storage {
             Some(with_storage) => with_storage(&groups),
             None => ShardedNode::<M>::builder(&groups, storage::group_storage(&settings)?),
@@ -213,6 +215,8 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
             settings.configure_sharded(builder.initial_groups(self.initial_groups).shards(self.shards))?;
         let node: ShardedNode<M> = builder.start().await?;
         let service = ShardedService::<S, M>::new(node, groups, settings);
+        self.defaults.warn_if_ignored(&service.server.endpoint, &service.settings().raft);
+        initial_state.into_iter().for_each(|state| state.record(&service.server.endpoint));
         service.admin().report_startup_repairs(repair);
         Ok(service)
     }

@@ -30,11 +30,11 @@ mod snapshot;
 mod standalone;
 mod table;
 mod transaction;
+mod unlisted;
 
 use raft_actor::{ClusterTime, Position};
 use serde::{Serialize, de::DeserializeOwned};
 
-use self::opening::Place;
 pub use self::{
     error::StoreError,
     key::{CustomKey, Key, Prefix},
@@ -43,11 +43,14 @@ pub use self::{
     table::{AnyTable, Table},
     transaction::{Rows, Transaction, View},
 };
+use self::{opening::Place, table::Schema};
 #[cfg(feature = "simulator")]
 pub use self::{simulated::simulation, standalone::Standalone};
 #[doc(inline)]
 pub use crate::__store_newtype_key as newtype_key;
-use crate::{Service, ServiceBuilder, builder::Machine, offline::program::Program};
+use crate::{
+    Service, ServiceBuilder, builder::Machine, initial_state::InitialState, offline::program::Program,
+};
 
 /// The result of an access to the tables.
 pub type StoreResult<T> = Result<T, StoreError>;
@@ -59,9 +62,13 @@ pub type StoreService<S> = Service<View<'static>, StoreMachine<S>>;
 /// `store` of the data directory.
 pub fn builder<S: Store>() -> ServiceBuilder<View<'static>, StoreMachine<S>> {
     let machine = Machine::OnDisk(|settings, repairs| StoreMachine::open(&Place::of(settings)?, repairs));
-    ServiceBuilder::new(machine, StoreMachine::view, |_| {
+    let mut builder = ServiceBuilder::new(machine, StoreMachine::view, |_| {
         Program::stored::<StoreMachine<S>>(S::VERSION, Box::new(offline::Tables::of::<S>()))
-    })
+    });
+    builder.initial_state =
+        Some(|data, _| Ok(InitialState::of_store(data, &Schema(S::TABLES).queues().collect())));
+    builder.unlisted_tables = |machine| unlisted::notice(&machine.new_view());
+    builder
 }
 
 /// Your tables, and the code that applies commands to them.

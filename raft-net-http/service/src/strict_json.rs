@@ -3,13 +3,19 @@
 use std::pin::Pin;
 
 use actix_web::{FromRequest, HttpRequest, dev::Payload, web::Bytes};
-use raft_net_http::api::from_json_within;
+use raft_actor_client::error::ErrorKind;
+use raft_net_http::api::{BodyHash, from_json_within};
 use serde::{Serialize, de::DeserializeOwned};
+
+use crate::error::Error;
 
 /// An extractor for actix-web and for axum that refuses a JSON body with an unknown field.
 ///
 /// Use it for commands. With the usual `Json`, a node that is not upgraded yet drops a new field, and
 /// acknowledges the write. Unlike `deny_unknown_fields`, this also works with `flatten`.
+///
+/// A web page of another origin must declare the body as JSON, which needs a CORS preflight. Other clients
+/// may omit the content type. In an `Option` of actix-web, a refused body is `None`, as with `Json`.
 #[derive(Clone, Copy, Debug)]
 pub struct StrictJson<T>(pub T);
 
@@ -18,7 +24,32 @@ impl<T: Serialize + DeserializeOwned + 'static> FromRequest for StrictJson<T> {
     type Future = Pin<Box<dyn Future<Output = Result<StrictJson<T>, actix_web::Error>>>>;
 
     fn from_request(request: &HttpRequest, payload: &mut Payload) -> Self::Future {
+        let checked = refuse_foreign_form(&|name| request.headers().get(name).map(|it| it.as_bytes()));
+        BodyHash::watch(request, payload);
         let (body, setting) = (Bytes::from_request(request, payload), request.app_data().copied());
-        Box::pin(async move { Ok(StrictJson(from_json_within(setting, &body.await?)?)) })
+        Box::pin(async move {
+            checked?;
+            Ok(StrictJson(from_json_within(setting, &body.await?)?))
+        })
     }
+}
+
+/// Fails for what a page of another origin can send without a preflight, but with the user's cookies.
+pub(crate) fn refuse_foreign_form<'a>(header: &dyn Fn(&str) -> Option<&'a [u8]>) -> Result<(), Error> {
+    let text = |name| header(name).map(|value| String::from_utf8_lossy(value).to_ascii_lowercase());
+    // A proxy can replace `Host`. But browsers send `Sec-Fetch-Site` only with TLS, or to localhost.
+    let is_foreign = match (text("sec-fetch-site"), text("origin")) {
+        (Some(site), _) => !["same-origin", "none"].contains(&&*site),
+        (None, Some(origin)) => text("host").is_none_or(|host| !origin.ends_with(&format!("://{host}"))),
+        (None, None) => false,
+    };
+    let is_json = |value: String| {
+        let essence = value.split([';', ',']).next().unwrap_or_default().trim();
+        essence.ends_with("/json") || essence.ends_with("+json")
+    };
+    if is_foreign && !text("content-type").is_some_and(is_json) {
+        let message = "a page of another origin must send the header `content-type: application/json`";
+        return Err(Error::new(ErrorKind::ContentType, message));
+    }
+    Ok(())
 }

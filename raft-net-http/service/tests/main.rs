@@ -14,6 +14,7 @@ mod isolation;
 mod large_results;
 mod leader_search;
 mod migration;
+mod mistakes;
 mod openapi;
 mod panics_and_stops;
 mod public_certificate;

@@ -97,7 +97,10 @@ async fn the_document_describes_what_the_node_really_accepts_and_returns() {
     assert_eq!(schemas["OrderResponse"]["required"], json!(["count", "note"]));
     assert_eq!(schemas["OrderResponse"].get("additionalProperties"), None, "a release can add a field");
 
-    assert_eq!(document(&[]).await["paths"]["/raft/v1/write"]["post"]["parameters"], json!([]));
+    assert_eq!(
+        document(&[]).await["paths"]["/raft/v1/write"]["post"]["parameters"][0]["name"],
+        "Idempotency-Key"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -142,4 +145,25 @@ async fn own_metrics_follow_those_of_the_node_unless_they_hang_or_panic() {
     );
     let metrics = node.send("GET /metrics", &[], "").body;
     assert!(metrics.contains("\nshop_counters 1\n") && metrics.contains("\nraft_term"), "{metrics}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_whole_float_becomes_an_integer_only_where_the_type_needs_one() {
+    #[derive(Serialize, Deserialize, JsonSchema)]
+    #[serde(tag = "op")]
+    enum Buffered {
+        Row { count: i32, free: Value },
+    }
+    let write = "POST /raft/v1/write";
+    for rows in [1, 100] {
+        let pairs = |count| json!(vec![[count, json!(2.0)]; rows]);
+        assert_eq!(
+            send::<Vec<(u8, Value)>>(&[], write, &pairs(json!(2.0)).to_string()).await,
+            pairs(json!(2))
+        );
+        let free = BTreeMap::from_iter((0..rows).map(|key| (key.to_string(), 2.0)));
+        let list =
+            |count: Value| json!(vec![json!({ "op": "Row", "count": count, "free": free }); rows.min(40)]);
+        assert_eq!(send::<Vec<Buffered>>(&[], write, &list(json!(-2.0)).to_string()).await, list(json!(-2)));
+    }
 }

@@ -1,6 +1,8 @@
 //! An auction house after its first release: drills, exports, replays, migrations and erasure.
 
 mod conversions;
+mod edits;
+mod erased_copies;
 mod exports;
 mod house;
 mod replays;

@@ -59,6 +59,10 @@ impl Queries for Counters {
 
 /// Returns the settings of a single node on a free port, unless `flags` say otherwise.
 pub(crate) fn settings(data: &Path, flags: &[(&str, &str)]) -> Settings {
+    try_settings(data, flags).unwrap()
+}
+
+pub(crate) fn try_settings(data: &Path, flags: &[(&str, &str)]) -> Result<Settings, String> {
     let _ = tracing_subscriber::fmt().with_test_writer().try_init();
     let given = flags.iter().find(|(name, _)| *name == "address");
     let address = given.map_or_else(|| crate::ports::reserve().to_string(), |(_, it)| (*it).to_owned());
@@ -69,8 +73,7 @@ pub(crate) fn settings(data: &Path, flags: &[(&str, &str)]) -> Settings {
     let flags = flags.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     let mut values = Sources { flags, ..Sources::default() }.read(DEFINITIONS).unwrap();
     let settings = Settings::read(&mut values);
-    values.finish().unwrap();
-    settings
+    values.finish().map(|()| settings).map_err(|error| error.to_string())
 }
 
 /// Lets requests outlast a busy machine.

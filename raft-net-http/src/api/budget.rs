@@ -56,6 +56,7 @@ impl Budget {
             meter.spent.set(0);
             meter.spent_max.set(0);
             meter.excess.set(None);
+            meter.accepts_whole_floats.set(false);
         });
     }
 
@@ -124,6 +125,7 @@ struct Meter {
     depths: [Cell<usize>; 2],
     /// postcard drops the text of an error, and a type can ignore one.
     excess: Cell<Option<Excess>>,
+    accepts_whole_floats: Cell<bool>,
 }
 
 thread_local! {
@@ -136,8 +138,14 @@ thread_local! {
             item_bytes: Cell::new(0),
             depths: [const { Cell::new(0) }; 2],
             excess: Cell::new(None),
+            accepts_whole_floats: Cell::new(false),
         }
     };
+}
+
+/// Lets an integer be spelled `2.0`, for the rest of [`Budget::spend_on`].
+pub(super) fn accept_whole_floats() {
+    METER.with(|meter| meter.accepts_whole_floats.set(true));
 }
 
 /// The checks of a request decode it several times, and keep one result.

@@ -18,9 +18,8 @@ use raft_actor_protocol::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Body, Budget, Failure, Format, KeyHeader, SessionHeaders, WholeFloats, check, header, invalid,
-    key::{fingerprint_of_body, warn_of_ignored_key},
-    whole_floats::as_integers,
+    Body, Budget, Failure, Format, KeyHeader, SessionHeaders, WholeFloats, check, format::complete, header,
+    invalid, whole_floats,
 };
 
 pub(super) struct Call {
@@ -52,20 +51,16 @@ impl Call {
     ) -> Result<T, Failure> {
         let is_lenient =
             matches!(self.format, Format::Json) && self.request.app_data::<WholeFloats>().is_some();
-        let copy = body.as_ref().ok().filter(|_| is_lenient).cloned();
-        // Only after a failure, because a type such as `serde_json::Value` tells 2 from 2.0.
-        self.format.decode_for::<S, _>(body, &self.budget).or_else(|failure| {
-            let body = copy.as_deref().and_then(as_integers).ok_or(failure)?;
-            self.format.decode_for::<S, _>(Ok(body), &self.budget)
-        })
+        let (body, read) = (complete(body)?, |body: &[u8]| self.format.read_for::<S, T>(body));
+        self.budget.spend_on(|| if is_lenient { whole_floats::decode(&body, &read) } else { read(&body) })
     }
 
-    /// Identifies a request to `/raft/v1/write` by its key and its bytes, if the node uses keys there.
+    /// Identifies a request to `/raft/v1/write` by its key and its bytes.
     pub(super) fn keyed(&self, config: &Config, body: &Body) -> Result<Option<KeyedRequest>, ApiError> {
-        if config.idempotency_key_lifetime.is_none() {
-            if !matches!(self.key, Ok(None)) {
-                warn_of_ignored_key();
-            }
+        // Without the setting, earlier releases have accepted a key beside the session that protects a write.
+        if matches!(self.key, Ok(None))
+            || (config.idempotency_key_lifetime.is_none() && self.session()?.is_in_session())
+        {
             return Ok(None);
         }
         match self.key.as_ref().map_err(ApiError::clone)?.as_ref() {
@@ -75,9 +70,7 @@ impl Call {
             Some(_) if self.session()?.is_in_session() => {
                 Err(invalid("a write can't have both a session and an Idempotency-Key; send one of them"))
             }
-            key => Ok(key
-                .zip(body.as_ref().ok())
-                .map(|(key, body)| key.request(None, fingerprint_of_body(body)))),
+            key => Ok(key.zip(body.as_ref().ok()).map(|(key, body)| key.for_body(body))),
         }
     }
 

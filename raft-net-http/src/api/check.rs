@@ -1,43 +1,53 @@
 //! The application's check of the commands that remote clients send.
 
-use std::sync::Arc;
+use std::{any::Any, marker::PhantomData, sync::Arc};
 
 use actix_web::{HttpRequest, web};
 use raft_actor_protocol::{ApiError, error::Done};
 
 use super::Failure;
 
-type Check<C> = Arc<dyn Fn(&HttpRequest, &C) -> Result<(), Failure> + Send + Sync>;
+type Check = Arc<dyn Fn(&HttpRequest, &dyn Any) -> Result<(), Failure> + Send + Sync>;
 
-/// It is application data, so that the check of a `Service` also covers an `Api` in its own routes.
-struct Installed<C>(Check<C>);
+/// It is application data, so that the checks of a `Service` also cover an `Api` in its own routes. They have
+/// another type than those of that `Api`, which would otherwise replace them.
+struct Installed<C, const OF_SERVICE: bool>(Vec<Check>, PhantomData<C>);
 
-/// A check for the route `write`. This type is public only for `raft-service`.
+/// The checks for the route `write`. This type is public only for `raft-service`.
 #[doc(hidden)]
 #[derive(Clone, Default)]
-pub struct CommandCheck(Option<Install>);
-
-type Install = Arc<dyn Fn(&mut web::ServiceConfig) + Send + Sync>;
+pub struct CommandCheck {
+    checks: Vec<Check>,
+    install: Option<fn(Vec<Check>, &mut web::ServiceConfig)>,
+}
 
 impl CommandCheck {
-    pub fn new<C: 'static>(
+    pub fn add<C: 'static, const OF_SERVICE: bool>(
+        &mut self,
         check: impl Fn(&HttpRequest, &C) -> Result<(), Failure> + Send + Sync + 'static,
-    ) -> CommandCheck {
-        let check: Check<C> = Arc::new(check);
-        CommandCheck(Some(Arc::new(move |config| {
-            config.app_data(Installed(check.clone()));
-        })))
+    ) {
+        self.checks.push(Arc::new(move |request, command| {
+            check(request, command.downcast_ref().expect("`admit` finds the checks by the type"))
+        }));
+        self.install = Some(|checks, app| _ = app.app_data(Installed::<C, OF_SERVICE>(checks, PhantomData)));
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.checks.is_empty()
     }
 
     pub fn install(&self, config: &mut web::ServiceConfig) {
-        if let Some(install) = &self.0 {
-            install(config);
+        if let Some(install) = self.install {
+            install(self.checks.clone(), config);
         }
     }
 }
 
 /// Fails if the application refuses a command.
 pub(super) fn admit<C: 'static>(request: &HttpRequest, command: &C) -> Result<(), Failure> {
-    let Some(Installed(check)) = request.app_data::<Installed<C>>() else { return Ok(()) };
-    check(request, command).map_err(|Failure(error)| Failure(ApiError { done: Done::No, ..error }))
+    let of_service = request.app_data::<Installed<C, true>>().map(|it| &it.0);
+    let of_api = request.app_data::<Installed<C, false>>().map(|it| &it.0);
+    let checked =
+        of_service.into_iter().chain(of_api).flatten().try_for_each(|check| check(request, command));
+    checked.map_err(|Failure(error)| Failure(ApiError { done: Done::No, ..error }))
 }

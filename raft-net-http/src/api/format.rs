@@ -48,16 +48,14 @@ impl Format {
 
     /// Decodes a command or a query. An application with MessagePack can add fields, so a node that is not
     /// upgraded yet must not ignore one.
-    pub(super) fn decode_for<S: BatchStateMachine, T: Serialize + DeserializeOwned>(
+    pub(super) fn read_for<S: BatchStateMachine, T: Serialize + DeserializeOwned>(
         self,
-        body: Body,
-        budget: &Budget,
+        body: &[u8],
     ) -> Result<T, Failure> {
-        let body = complete(body)?;
-        budget.spend_on(|| match self {
-            Format::Json if S::ENCODING != Encoding::Postcard => strict_json(&body),
-            _ => self.read(&body),
-        })
+        match self {
+            Format::Json if S::ENCODING != Encoding::Postcard => strict_json(body),
+            _ => self.read(body),
+        }
     }
 
     pub(super) fn decode<T: Serialize + DeserializeOwned>(

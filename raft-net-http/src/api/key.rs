@@ -1,12 +1,10 @@
 //! The header `Idempotency-Key`, as the IETF draft describes it.
 
-use std::sync::Once;
-
 use actix_web::HttpRequest;
 use raft_actor::{
     BatchStateMachine, Node, Sessions, Sharded, ShardedNode, WriteError,
     sessions::{KeyedRequest, SessionOutput},
-    state_machine::request_fingerprint,
+    state_machine::{request_fingerprint, request_hash, says_cannot_decode},
 };
 use raft_actor_protocol::{ApiError, error::ErrorKind, requests::IDEMPOTENCY_KEY_HEADER};
 use serde::Serialize;
@@ -62,6 +60,12 @@ impl KeyHeader {
         let key = Sha256::new().chain_update(scope).chain_update(&self.0).finalize();
         KeyedRequest { key: prefix(&key), user: user.map(|_| prefix(&scope)), fingerprint }
     }
+
+    /// Identifies a request by its bytes. The lower 48 bits are those of release 0.1.4.
+    pub(super) fn for_body(&self, body: &[u8]) -> KeyedRequest {
+        let hash = u64::from_be_bytes(prefix(&Sha256::digest(body)));
+        self.request(None, hash.rotate_right(16))
+    }
 }
 
 fn prefix<const N: usize>(hash: &[u8]) -> [u8; N] {
@@ -81,25 +85,14 @@ fn unescape(quoted: &[u8]) -> Option<Vec<u8>> {
     Some(key)
 }
 
-/// Identifies the content of a request.
+/// Identifies the content of a request in every release.
 pub fn fingerprint(request: &impl Serialize) -> Result<u64, ApiError> {
     request_fingerprint(request).map_err(|error| invalid(format!("cannot serialize the request: {error}")))
 }
 
-/// The bytes of a body do not depend on the build, so the 16 bits that name it are zero.
-pub(super) fn fingerprint_of_body(body: &[u8]) -> u64 {
-    u64::from_be_bytes(prefix(&Sha256::digest(body))) >> 16
-}
-
-/// Earlier releases have accepted such requests, so the route can't refuse them.
-pub(super) fn warn_of_ignored_key() {
-    static WARNED: Once = Once::new();
-    WARNED.call_once(|| {
-        tracing::warn!(
-            "a write has the header Idempotency-Key, which this node ignores, so a retry is applied again; \
-             set `idempotency_key_lifetime` on every node"
-        );
-    });
+/// Does the same within one process, and also covers empty fields.
+pub fn content_hash(request: &impl Serialize) -> Result<u64, ApiError> {
+    request_hash(request).map_err(|error| invalid(format!("cannot serialize the request: {error}")))
 }
 
 /// Submits a command unless its key is known, and returns the first output.
@@ -136,7 +129,5 @@ fn output_of<O>(result: Result<SessionOutput<O>, WriteError>) -> Result<O, Failu
 
 /// Older leaders send only this text, so it can't become an error of its own.
 fn awaits_upgrade(reason: &str) -> bool {
-    let rest = reason.strip_prefix("node ").map(|it| it.trim_start_matches(|it: char| it.is_ascii_digit()));
-    rest.is_some_and(|it| it.starts_with(" cannot decode the request ("))
-        || reason.starts_with("too few members confirm ")
+    says_cannot_decode(reason) || reason.starts_with("too few members confirm ")
 }

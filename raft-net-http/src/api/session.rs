@@ -118,7 +118,9 @@ impl SessionHeaders {
         })))
     }
 
-    pub(super) fn is_in_session(self) -> bool {
+    /// This is public only for `raft-service`.
+    #[doc(hidden)]
+    pub fn is_in_session(self) -> bool {
         self.0.is_some()
     }
 

@@ -63,10 +63,11 @@ impl<S: Sharded> ShardApi<S> {
 
     /// Does the same as [`Api::with_command_check`](super::Api::with_command_check).
     pub fn with_command_check(
-        self,
+        mut self,
         check: impl Fn(&HttpRequest, &S::Command) -> Result<(), Failure> + Send + Sync + 'static,
     ) -> ShardApi<S> {
-        ShardApi { command_check: CommandCheck::new(check), ..self }
+        self.command_check.add::<_, false>(check);
+        self
     }
 
     /// Does the same as [`Api::with_session_limits_max`](super::Api::with_session_limits_max). A client has

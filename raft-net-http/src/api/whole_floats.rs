@@ -1,28 +1,70 @@
 //! In JSON Schema, `2.0` is an integer. serde refuses it.
+//!
+//! A type such as `serde_json::Value` tells 2 from 2.0, so a number changes only where the type needs that.
 
-use actix_web::web::Bytes;
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Range,
+};
+
+use super::{Failure, budget::accept_whole_floats};
+
+/// Each trial decodes the whole request.
+const TRIALS_MAX: usize = 64;
 
 /// With this application data, the routes accept such integers, as an OpenAPI document promises. This type is
 /// public only for `raft-service`.
 #[derive(Debug)]
 pub struct WholeFloats;
 
-/// Returns the JSON with spaces in place of each fraction that is zero, if it has any.
-pub(super) fn as_integers(json: &[u8]) -> Option<Bytes> {
-    let (mut changed, mut is_text, mut index) = (json.to_vec(), false, 0);
+pub(super) fn decode<T>(json: &[u8], read: &dyn Fn(&[u8]) -> Result<T, Failure>) -> Result<T, Failure> {
+    accept_whole_floats();
+    // serde builds tagged enums and flattened fields from a copy, so only a trial shows what they need.
+    read(json).or_else(|failure| read(&with_integers(json, &|json| read(json).is_ok()).ok_or(failure)?))
+}
+
+/// Replaces each fraction that is zero with spaces, and then bisects for those that can stay.
+fn with_integers(json: &[u8], decodes: &dyn Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
+    let mut groups = Vec::from_iter(zero_fractions(json).into_values());
+    // In a long list, the numbers of one field stay together.
+    if groups.iter().flatten().count() <= TRIALS_MAX / 2 {
+        groups = groups.into_iter().flatten().map(|fraction| vec![fraction]).collect();
+    }
+    let mut changed = (!groups.is_empty()).then(|| json.to_vec())?;
+    groups.iter().flatten().for_each(|fraction| changed[fraction.clone()].fill(b' '));
+    let mut trials = VecDeque::from_iter(decodes(&changed).then_some(&groups[..]));
+    for _ in 0..TRIALS_MAX {
+        let Some(trial) = trials.pop_front() else { break };
+        let mut restored = changed.clone();
+        trial.iter().flatten().for_each(|it| restored[it.clone()].copy_from_slice(&json[it.clone()]));
+        if decodes(&restored) {
+            changed = restored;
+        } else if trial.len() > 1 {
+            trials.extend(trial.chunks(trial.len().div_ceil(2)));
+        }
+    }
+    Some(changed)
+}
+
+/// Returns the places of the fractions that are zero, by the last name before them.
+fn zero_fractions(json: &[u8]) -> BTreeMap<&[u8], Vec<Range<usize>>> {
+    let mut found = BTreeMap::<_, Vec<_>>::new();
+    let (mut is_text, mut text_start, mut name, mut index) = (false, 0, &json[..0], 0);
     while let Some(byte) = json.get(index) {
         match byte {
             b'\\' => index += 1,
-            b'"' => is_text = !is_text,
+            b'"' if is_text => is_text = false,
+            b'"' => (is_text, text_start) = (true, index),
+            b':' if !is_text => name = &json[text_start..index],
             b'.' if !is_text && json[..index].last().is_some_and(u8::is_ascii_digit) => {
                 let end = index + 1 + json[index + 1..].iter().take_while(|it| **it == b'0').count();
                 if end > index + 1 && !matches!(json.get(end), Some(b'1'..=b'9' | b'e' | b'E')) {
-                    changed[index..end].fill(b' ');
+                    found.entry(name).or_default().push(index..end);
                 }
             }
             _ => {}
         }
         index += 1;
     }
-    (changed != json).then(|| changed.into())
+    found
 }

@@ -1,5 +1,6 @@
 //! Helpers that several layers share.
 
+pub(crate) mod body_hash;
 pub(crate) mod close_after;
 pub(crate) mod disk_reserve;
 pub(crate) mod failure;

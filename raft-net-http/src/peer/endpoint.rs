@@ -122,6 +122,7 @@ pub struct Endpoint {
     pub(crate) tls: Arc<OnceLock<Tls>>,
     pub(crate) data: Arc<OnceLock<std::path::PathBuf>>,
     pub(crate) backups: Arc<crate::backups::progress::Progress>,
+    pub(crate) notices: Arc<Mutex<std::collections::BTreeMap<String, String>>>,
 }
 
 impl Endpoint {
@@ -141,6 +142,7 @@ impl Endpoint {
             responder,
             tls,
             data: Arc::default(),
+            notices: Arc::default(),
             backups: Arc::new(crate::backups::progress::Progress::new()),
         }
     }

@@ -59,6 +59,9 @@ pub struct Listen {
     self_repair: bool,
     /// Set if the node may ask to join.
     pub(crate) join: Option<Join>,
+    /// Whether the node would restore a backup if it were empty.
+    pub(crate) restores: bool,
+    skips_panics: bool,
     /// Set if a server of the application listens on `address`.
     pub(super) mounted: Option<Arc<Drain>>,
 }
@@ -82,6 +85,8 @@ impl Listen {
             backups: None,
             self_repair: false,
             join: None,
+            restores: false,
+            skips_panics: false,
             mounted: None,
         }
     }
@@ -132,7 +137,8 @@ impl Listen {
         self.timeouts = Timeouts::of(config);
         self.frame_bytes_min = FrameLimits::bytes_beyond_default(config).unwrap_or(0);
         self.backups = Schedule::of(config);
-        self.self_repair = config.self_repair;
+        self.self_repair = config.self_repair && !config.drill;
+        self.skips_panics = config.skip_panics == Some(true);
         self
     }
 
@@ -160,6 +166,17 @@ impl Listen {
         endpoint.limits.frame_bytes_max = endpoint.limits.frame_bytes_max.max(self.frame_bytes_min);
         if let Some(tls) = &self.tls {
             endpoint.use_tls(tls.clone());
+        }
+        if self.restores {
+            let message = "`restore` is set. A node that has data keeps it, but a quorum of empty nodes \
+                           would form a second cluster. Remove the setting once the restored cluster is \
+                           healthy.";
+            endpoint.warn("restore_is_set", message);
+        }
+        if self.skips_panics && cfg!(panic = "abort") {
+            let message = "This build has `panic = \"abort\"`, so `skip_panics` can't work: a command that \
+                           panics stops every node, also after a restart. Remove that line from Cargo.toml.";
+            endpoint.warn("panics_abort", message);
         }
         if let Some(data) = &self.data {
             endpoint.data.get_or_init(|| data.clone());

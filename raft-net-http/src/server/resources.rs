@@ -5,7 +5,7 @@ use std::{
     fs,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    sync::{Arc, OnceLock},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
     time::SystemTime,
 };
 
@@ -19,6 +19,8 @@ pub struct Resources {
     tls: Arc<OnceLock<Tls>>,
     data: Arc<OnceLock<PathBuf>>,
     backups: Arc<Progress>,
+    /// The messages of [`Endpoint::warn`], by name.
+    notices: Arc<Mutex<BTreeMap<String, String>>>,
 }
 
 /// The state of the [`Resources`] at one moment.
@@ -40,7 +42,19 @@ pub struct ResourceLevels {
 impl Endpoint {
     /// Returns the resources of this node. They include those that [`run()`](crate::run()) sets later.
     pub fn resources(&self) -> Resources {
-        Resources { tls: self.tls.clone(), data: self.data.clone(), backups: self.backups.clone() }
+        let (tls, data) = (self.tls.clone(), self.data.clone());
+        Resources { tls, data, backups: self.backups.clone(), notices: self.notices.clone() }
+    }
+
+    /// Reports a likely mistake that a correct program can also make: once in the log, and as a notice in the
+    /// status. This is public only for `raft-service`.
+    #[doc(hidden)]
+    pub fn warn(&self, name: &str, message: &str) {
+        let mut notices = self.notices.lock().unwrap_or_else(PoisonError::into_inner);
+        if !notices.contains_key(name) {
+            notices.insert(name.to_owned(), message.to_owned());
+            tracing::warn!(notice = name, "{message}");
+        }
     }
 }
 
@@ -57,6 +71,8 @@ impl Resources {
         let disk = self.data.get().and_then(|data| fullest_disk(data));
         let disk_bytes = disk.as_ref().map(|(_, bytes)| *bytes);
         let expiring = expiry.and_then(|expiry| expiry.alarm(SystemTime::now()));
+        let mut notices = self.notices.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        notices.extend(self.backups.local_notice().map(|message| ("backups_are_local".to_owned(), message)));
         ResourceLevels {
             certificate_expiry: expiry.map(|expiry| expiry.certificate.min(expiry.authority)),
             disk_bytes,
@@ -70,9 +86,7 @@ impl Resources {
             .into_iter()
             .flatten()
             .collect(),
-            notices: BTreeMap::from_iter(
-                self.backups.local_notice().map(|message| ("backups_are_local".to_owned(), message)),
-            ),
+            notices,
         }
     }
 }

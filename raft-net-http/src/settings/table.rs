@@ -294,11 +294,11 @@ table! {
          its cluster after it has verified a new one. Use the same value on every node.";
     new("drill", "false") => drill: values.flag(name),
         "Run as a copy of a cluster, for example to try a backup. The node delivers no outbox, runs no\n\
-         leader task, and saves no scheduled backup. Use the same value on every node.";
+         leader task, and saves no scheduled backup. It ignores `self_repair`, and stays a drill after a\n\
+         restart. Use the same value on every node.";
     optional("idempotency_key_lifetime", "1h")
         => idempotency_key_lifetime: read_any_long_duration(values, name),
-        "How long the cluster remembers an idempotency key, from 1s to 90d. Without this setting,\n\
-         /raft/v1/write ignores the header Idempotency-Key, and the application's routes use 1h.";
+        "How long the cluster remembers an idempotency key, from 1s to 90d. Without this setting, 1h.";
     optional("idempotency_keys_max", "500000") => idempotency_keys_max: values.parse(name, parse_integer),
         "Maximum number of idempotency keys. A write with a further key gets status 429. With shards, the\n\
          limit applies to each shard. By default, it is 500000, or 20000 per shard.";

@@ -10,9 +10,10 @@ use crate::{
     error::SessionError,
     sessions::{
         SessionCommand, SessionId, SessionOutput,
-        keys::{KeyId, KeyTable, KeyUse, Receipt},
+        keys::{KeyId, KeyTable, KeyUse, LoggedKey, Receipt},
     },
-    state_machine::{Encoding, Position},
+    state_machine::{BatchStateMachine, Encoding, Position},
+    types::ClusterTime,
 };
 
 /// The version of the keys in a snapshot. They follow the sessions, where older releases accept nothing.
@@ -35,7 +36,7 @@ impl SessionTable {
         &mut self,
         at: Position,
         encoding: Encoding,
-        key: &KeyUse,
+        key: &LoggedKey,
         command: SessionCommand<C>,
     ) -> Admission<C, O> {
         let output = match (self.keys.earlier(at.time, key), command) {
@@ -51,10 +52,27 @@ impl SessionTable {
     }
 
     /// Stores a key without an output. A retry renews it, because its write may be applied only now.
-    pub(crate) fn claim(&mut self, at: Position, key: &KeyUse) -> Result<(), SessionError> {
-        self.keys.earlier(at.time, key)?;
-        self.keys.record(at.time, key, &[], u64::MAX);
-        Ok(())
+    pub(crate) fn claim<O>(&mut self, at: Position, key: &LoggedKey) -> SessionOutput<O> {
+        if let Err(refusal) = self.keys.earlier(at.time, key) {
+            return SessionOutput::Refused(refusal);
+        }
+        self.keys.record(at.time, key.key(), &[], u64::MAX);
+        done()
+    }
+
+    /// If the key stays although its output is retryable, returns its expiry in `Resumed`. So this build's
+    /// `is_retryable` decides only the response, and never the state.
+    pub(crate) fn forget_key<S: BatchStateMachine>(
+        &mut self,
+        at: Position,
+        key: &KeyUse,
+        expires: ClusterTime,
+    ) -> SessionOutput<S::Output> {
+        let is_retryable =
+            |it: &Receipt| S::ENCODING.decode(it.output()).is_ok_and(|it| S::is_retryable(&it));
+        let kept =
+            self.keys.forget(at.time, key, expires).filter(|it| it.output() != SKIPPED && is_retryable(it));
+        kept.map_or_else(done, |receipt| SessionOutput::Resumed(SessionId(receipt.expires().0)))
     }
 
     pub(crate) fn applied_keyed(&mut self, at: Position, key: &KeyUse, output: &impl Serialize, budget: u64) {

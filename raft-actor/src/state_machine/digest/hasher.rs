@@ -1,7 +1,10 @@
 //! Hashes a serde value. The result is the same on every platform, and ignores the order of maps and
 //! sequences. Nodes compare it across releases, so it must never change. It does not resist attackers.
 
-use std::any::type_name;
+use std::{
+    any::type_name,
+    collections::{btree_set, hash_map, hash_set},
+};
 
 use serde::{
     Serialize, Serializer,
@@ -30,9 +33,20 @@ fn is_empty(hash: u64) -> bool {
 }
 
 /// Returns whether the items of an iterator come from a set or a hash map. serde presents them like those
-/// of a list, so only the module of the iterator tells, as in `std::collections::hash::set::Iter`.
+/// of a list, so only the name of the iterator tells. For other crates, its module does, as in `set::Iter`.
 fn is_unordered(iterator: &str) -> bool {
     let source = iterator.split('<').find(|it| !it.starts_with("core::iter::")).unwrap_or_default();
+    // The names in the standard library can change with the compiler, so the compiler supplies them.
+    let of_std = [
+        type_name::<hash_set::Iter<'_, ()>>(),
+        type_name::<btree_set::Iter<'_, ()>>(),
+        type_name::<hash_map::Iter<'_, (), ()>>(),
+        type_name::<hash_map::Keys<'_, (), ()>>(),
+        type_name::<hash_map::Values<'_, (), ()>>(),
+    ];
+    if of_std.iter().any(|name| name.split('<').next() == Some(source)) {
+        return true;
+    }
     let is_in = |module: &str| source.split("::").any(|it| it.trim_start_matches("hash_") == module);
     // The keys of a `BTreeMap` can order a list of its values.
     is_in("set") || is_in("map") && !is_in("btree")

@@ -105,7 +105,8 @@ impl Process {
         evidence.notices.extend(notices);
         if evidence.is_drill() {
             let message = "This is a drill: no outbox is delivered, no leader task runs, and no scheduled \
-                           backup is saved. To end it, restart without the setting `drill`.";
+                           backup is saved. To make it production, delete the file `.drill` in each data \
+                           directory, and restart without the setting `drill`.";
             evidence.notices.insert("drill".to_owned(), message.to_owned());
         }
         evidence.framework_version = Some(FRAMEWORK_VERSION.to_owned());

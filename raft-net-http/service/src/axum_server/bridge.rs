@@ -3,7 +3,7 @@
 use std::panic::resume_unwind;
 
 use actix_web::{
-    HttpRequest, HttpResponse,
+    HttpMessage, HttpRequest, HttpResponse,
     body::{self, BodyStream, SizedStream},
     dev::Payload,
     http::{Method, StatusCode, Version},
@@ -20,6 +20,7 @@ use axum::{
     },
 };
 use raft_actor_client::error::ErrorKind;
+use raft_net_http::api::BodyHash;
 use tokio::{runtime::Handle, sync::oneshot, task::JoinError};
 use tower_service::Service as _;
 
@@ -85,6 +86,9 @@ fn convert_request(request: &HttpRequest, payload: Payload) -> Result<Request, h
     }
     if let Some(address) = request.peer_addr() {
         builder = builder.extension(ConnectInfo(address));
+    }
+    if let Some(hash) = request.extensions().get::<BodyHash>() {
+        builder = builder.extension(hash.clone());
     }
     if matches!(payload, Payload::None) {
         return builder.body(Body::empty());

@@ -1,5 +1,7 @@
 //! The extractors and responses of this crate in the handlers of axum. They share their rules with actix-web.
 
+use std::sync::Arc;
+
 use actix_web::{
     ResponseError,
     body::MessageBody,
@@ -12,15 +14,16 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use raft_actor_client::requests::{IDEMPOTENCY_KEY_HEADER, JSON};
-use raft_net_http::api::{KeyHeader, from_json_within};
+use raft_net_http::api::{BodyHash, KeyHeader, from_json_within};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     error::Error,
     event_stream::{EventStream, HEADERS, LAST_EVENT_ID, LastEventId},
+    first_write::FirstWrites,
     idempotency_key::IdempotencyKey,
     session::Session,
-    strict_json::StrictJson,
+    strict_json::{StrictJson, refuse_foreign_form},
 };
 
 impl<T: Sync> FromRequestParts<T> for Session {
@@ -28,14 +31,15 @@ impl<T: Sync> FromRequestParts<T> for Session {
 
     async fn from_request_parts(request: &mut Parts, _: &T) -> Result<Session, Error> {
         let mut headers = HeaderMap::new();
-        for (name, value) in request.headers.iter().filter(|(name, _)| name.as_str().starts_with("raft-")) {
+        let is_needed = |name: &str| name.starts_with("raft-") || name == IDEMPOTENCY_KEY_HEADER;
+        for (name, value) in request.headers.iter().filter(|(name, _)| is_needed(name.as_str())) {
             if let (Ok(name), Ok(value)) =
                 (HeaderName::try_from(name.as_str()), HeaderValue::from_bytes(value.as_bytes()))
             {
                 headers.append(name, value);
             }
         }
-        Session::read(&headers)
+        Ok(Session::read(&headers)?)
     }
 }
 
@@ -43,11 +47,13 @@ impl<T: Sync> FromRequestParts<T> for IdempotencyKey {
     type Rejection = Error;
 
     async fn from_request_parts(request: &mut Parts, _: &T) -> Result<IdempotencyKey, Error> {
+        let body = request.extensions.get_or_insert_default::<BodyHash>().clone();
+        let writes = request.extensions.get_or_insert_default::<Arc<FirstWrites>>().clone();
         let values = request.headers.get_all(IDEMPOTENCY_KEY_HEADER).into_iter().map(|it| it.as_bytes());
         // A nested router sees only the end of the path.
         let uri = request.extensions.get::<OriginalUri>().map_or(&request.uri, |original| &original.0);
         let route = [request.method.as_str(), uri.path(), uri.query().unwrap_or_default()];
-        IdempotencyKey::new(KeyHeader::read(values)?, route)
+        IdempotencyKey::new(KeyHeader::read(values)?, route, body, writes)
     }
 }
 
@@ -55,8 +61,12 @@ impl<S: Send + Sync, T: Serialize + DeserializeOwned> FromRequest<S> for StrictJ
     type Rejection = Response;
 
     async fn from_request(request: Request, state: &S) -> Result<StrictJson<T>, Response> {
+        refuse_foreign_form(&|name| request.headers().get(name).map(|it| it.as_bytes()))
+            .map_err(IntoResponse::into_response)?;
         let setting = request.extensions().get().copied();
+        let hash = request.extensions().get::<BodyHash>().cloned();
         let body: Bytes = Bytes::from_request(request, state).await.map_err(IntoResponse::into_response)?;
+        hash.inspect(|hash| hash.set(&body));
         from_json_within(setting, &body)
             .map(StrictJson)
             .map_err(|failure| Error::from(failure).into_response())

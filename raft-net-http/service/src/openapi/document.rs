@@ -16,16 +16,14 @@ const ERROR: &str = "RaftError";
 
 pub(super) fn of(server: &ServerParts, Schemas { operations, mut named }: Schemas) -> Value {
     let settings = &server.settings;
-    let key = settings.raft.idempotency_key_lifetime.map(|lifetime| {
-        let description = format!(
-            "A new value for each write, such as a UUID. For {} seconds, a retry with the same key and body \
-             gets the first output, and is not applied again. Retry on any node after status 429, 503 or \
-             504, or without a response.",
-            lifetime.as_secs()
-        );
-        let schema = json!({ "type": "string", "pattern": KEY_PATTERN, "maxLength": 255 });
-        header("Idempotency-Key", &description, schema)
-    });
+    let description = format!(
+        "A new value for each write, such as a UUID. For {} seconds, a retry with the same key and body gets \
+         the first output, and is not applied again. Retry on any node after status 408, 429, 503 or 504, or \
+         without a response.",
+        settings.raft.key_lifetime().as_secs()
+    );
+    let schema = json!({ "type": "string", "pattern": KEY_PATTERN, "maxLength": 255 });
+    let key = header("Idempotency-Key", &description, schema);
     let consistency = header(
         CONSISTENCY_HEADER,
         "How recent the answer must be. `within=` takes milliseconds. Default: linearizable.",
@@ -39,7 +37,7 @@ pub(super) fn of(server: &ServerParts, Schemas { operations, mut named }: Schema
         )
     });
     let routes = [
-        (WRITE_PATH, "write", "Applies a command, and returns its output.", Vec::from_iter(key)),
+        (WRITE_PATH, "write", "Applies a command, and returns its output.", vec![key]),
         (QUERY_PATH, "query", "Answers a query.", [consistency].into_iter().chain(shard).collect()),
     ];
     let paths = routes.into_iter().zip(operations).map(|((path, name, summary, headers), schemas)| {

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeSet,
     env,
     fs::File,
-    io::{self, Read},
+    io::{self, Read, Write},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -29,6 +29,7 @@ use super::{
     snapshot::Reader,
     table::{Kind, Schema},
     transaction::{Transaction, View},
+    unlisted,
 };
 use crate::offline::{
     Result,
@@ -66,6 +67,7 @@ impl Tables {
         let name = String::take_from(&mut stored).unwrap_or_default();
         let Some(table) = self.schema.named(&name) else {
             let unlisted = || inexact(format_args!("the table `{name}` is not in `Store::TABLES`"));
+            *lines.omitted.entry(name.clone()).or_default() += 1;
             return if lines.is_exact { Err(unlisted()) } else { Ok(()) };
         };
         if table.identity().1 != Kind::Map && stored.is_empty() {
@@ -93,6 +95,19 @@ impl Tables {
             (Reader::new(snapshot, self.schema)?, scratch(&env::temp_dir()).directory(CACHE_BYTES, 0));
         let database = Arc::new(directory.replace(&Records::new(), (0, true), &mut || rows.next_row())?);
         database.load_capacities(true)?;
+        for (name, waiting) in unlisted::find(&View::current(&database, self.schema))? {
+            if waiting > 0 {
+                let advice = "list it, and move it as a whole, or let it drain before the backup";
+                return Err(format!(
+                    "{waiting} events wait in `{name}`, which is not in `Store::TABLES`; {advice}"
+                )
+                .into());
+            }
+            let _ = writeln!(
+                io::stderr(),
+                "warning: {name:?} is not in `Store::TABLES`, so its rows are dropped"
+            );
+        }
         Ok((View::current(&database, self.schema), self.waiting(&database)?))
     }
 

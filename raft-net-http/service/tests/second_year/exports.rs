@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{house::*, *};
 
 /// Saves an empty state, from which conversions make backups of any other one.
-async fn empty_backup(folder: &Folder) -> impl Fn() -> Conversion + use<> {
+pub(super) async fn empty_backup(folder: &Folder) -> impl Fn() -> Conversion + use<> {
     let raft = folder.start(Service::builder(Shelf::default()), "empty", &[]).await;
     let backup = folder.save(&raft, "empty.backup").await;
     raft.node().shutdown().await;
@@ -87,7 +87,7 @@ async fn random_states_come_back_equal_in_every_form() {
 }
 
 #[derive(Default, Serialize, Deserialize)]
-struct Any<T>(T);
+pub(super) struct Any<T>(pub(super) T);
 
 impl<T: Serialize + serde::de::DeserializeOwned + Send + 'static> StateMachine for Any<T> {
     type Command = ();

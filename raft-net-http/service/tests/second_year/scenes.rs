@@ -44,8 +44,12 @@ async fn drill() {
     let flags =
         [("restore", &*backup), ("cluster_id", "2"), ("backup_to", &backups), ("backup_interval", "1s")];
     let (received, has_led) = (Received::default(), Arc::new(AtomicBool::new(false)));
-    for is_drill in [true, false] {
-        let flags = [&flags[..], &[("drill", if is_drill { "true" } else { "false" })]].concat();
+    let address = crate::ports::reserve().to_string();
+    for (setting, is_drill) in [("true", true), ("", true), ("", false)] {
+        let flags = [&flags[..], &[("drill", setting), ("address", &address)]].concat();
+        if !is_drill {
+            fs::remove_file(folder.path("copy/.drill")).unwrap();
+        }
         let copy = folder.start(store::builder::<Disk>(), "copy", &flags).await;
         deliver(&copy, &received);
         let noted = has_led.clone();
@@ -64,7 +68,7 @@ async fn drill() {
             assert!(matches!(&problems[..], [only] if only.contains("This is a drill")), "{problems:?}");
             assert_eq!(has_acted(), [false; 3]);
         } else {
-            // So the setting alone has held them back.
+            // So the drill alone has held them back.
             eventually(|| (has_acted() == [true; 3]).then_some(()));
         }
         copy.node().shutdown().await;

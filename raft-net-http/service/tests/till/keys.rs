@@ -70,7 +70,7 @@ fn a_key_belongs_to_one_user_and_one_request() {
 }
 
 #[test]
-fn the_client_api_uses_keys_only_with_the_setting() {
+fn the_client_api_uses_keys_with_and_without_the_setting() {
     for form in FORMS {
         let site = Site::start(form, |it| {
             *it = slow_elections(it.clone());
@@ -81,7 +81,8 @@ fn the_client_api_uses_keys_only_with_the_setting() {
         assert_eq!(write(2, 3).status, 422);
         let both = ["idempotency-key: b", "raft-session: 1", "raft-sequence: 1", "raft-shard: 0"];
         assert!(site.post(1, WRITE, &both, &pay(1)).body.contains("both a session and"));
-        assert_eq!(write(3, 2).body, "4", "node 3 behaves like release 0.1.3");
+        assert_eq!(write(3, 2).body, "2", "node 3 lacks the setting");
+        assert!(!site.post(3, WRITE, &both, &pay(1)).body.contains("both a session and"));
     }
 }
 

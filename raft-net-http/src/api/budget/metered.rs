@@ -27,6 +27,9 @@ const FIELD_BYTES: usize = r#""":null,"#.len();
 /// A map of no known type. serde builds tagged enums and flattened fields from such a copy, out of sight.
 const UNTYPED_MAP_BYTES: usize = 640;
 
+/// serde_json may have rounded a larger float.
+const EXACT_MAX: f64 = 1e14;
+
 pub(super) struct Metered<T>(pub(super) T);
 
 /// What a visitor makes of the items that it receives.
@@ -38,14 +41,15 @@ enum Shape {
     Untyped,
     /// A struct with these names, or a tuple with none.
     Fields(&'static [&'static str]),
+    Integer,
 }
 
 struct Visit<V>(V, Shape);
 
-macro_rules! deserialize_collections {
-    ($($method:ident($($name:ident: $argument:ty),*))*) => {$(
+macro_rules! deserialize_shaped {
+    ($shape:ident: $($method:ident($($name:ident: $argument:ty),*))*) => {$(
         fn $method<V: Visitor<'de>>(self, $($name: $argument,)* visitor: V) -> Result<V::Value, D::Error> {
-            self.0.$method($($name,)* Visit(visitor, Shape::Collection))
+            self.0.$method($($name,)* Visit(visitor, Shape::$shape))
         }
     )*};
 }
@@ -64,13 +68,17 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Metered<D> {
     // These contain no other value, or keep none.
     deserialize_unchanged! {
         deserialize_bool deserialize_char deserialize_f32 deserialize_f64 deserialize_unit
-        deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128
-        deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128
+        deserialize_u128 deserialize_i128
         deserialize_str deserialize_string deserialize_bytes deserialize_byte_buf
         deserialize_identifier deserialize_ignored_any
     }
 
-    deserialize_collections! {
+    deserialize_shaped! { Integer:
+        deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64()
+        deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64()
+    }
+
+    deserialize_shaped! { Collection:
         deserialize_option() deserialize_seq() deserialize_map()
         deserialize_unit_struct(name: &'static str) deserialize_newtype_struct(name: &'static str)
     }
@@ -159,7 +167,7 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Visit<V> {
     type Value = V::Value;
 
     visit_unchanged! {
-        visit_bool(v: bool) visit_char(v: char) visit_f32(v: f32) visit_f64(v: f64) visit_none() visit_unit()
+        visit_bool(v: bool) visit_char(v: char) visit_f32(v: f32) visit_none() visit_unit()
         visit_u8(v: u8) visit_u16(v: u16) visit_u32(v: u32) visit_u64(v: u64) visit_u128(v: u128)
         visit_i8(v: i8) visit_i16(v: i16) visit_i32(v: i32) visit_i64(v: i64) visit_i128(v: i128)
         visit_str(v: &str) visit_borrowed_str(v: &'de str) visit_string(v: String)
@@ -168,6 +176,15 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Visit<V> {
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.expecting(f)
+    }
+
+    fn visit_f64<E: Error>(self, number: f64) -> Result<V::Value, E> {
+        let is_whole = matches!(self.1, Shape::Integer) && number.fract() == 0.0 && number.abs() < EXACT_MAX;
+        match is_whole && METER.with(|meter| meter.accepts_whole_floats.get()) {
+            true if number < 0.0 => self.0.visit_i64(number as i64),
+            true => self.0.visit_u64(number as u64),
+            false => self.0.visit_f64(number),
+        }
     }
 
     fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<V::Value, D::Error> {
@@ -187,7 +204,7 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Visit<V> {
 
     fn visit_map<A: MapAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
         let (bytes, slots_min) = match self.1 {
-            Shape::Collection => (0, MAP_SLOTS_MIN),
+            Shape::Collection | Shape::Integer => (0, MAP_SLOTS_MIN),
             Shape::Untyped => (UNTYPED_MAP_BYTES, 1),
             Shape::Fields(names) => (names.iter().map(|name| name.len() + FIELD_BYTES).sum(), 0),
         };
@@ -211,7 +228,7 @@ struct Slots {
 impl Slots {
     fn new(shape: Shape, announced: Option<usize>, min: usize) -> Slots {
         let initial = match shape {
-            Shape::Collection | Shape::Untyped => announced.unwrap_or(0).max(min),
+            Shape::Collection | Shape::Untyped | Shape::Integer => announced.unwrap_or(0).max(min),
             Shape::Fields(_) => 0,
         };
         Slots { initial, begun: 0 }

@@ -24,7 +24,7 @@ use futures_util::{FutureExt, Stream, StreamExt};
 use raft_actor_protocol::{ApiError, error::ErrorKind};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use crate::common::close_after::close_after;
+use crate::common::{body_hash::BodyHash, close_after::close_after};
 
 /// The first bytes of each body do not count towards the limit, so that small requests always get through.
 const FREE_BYTES: usize = 16 << 10;
@@ -98,8 +98,12 @@ enum State {
 impl Body {
     /// Replaces the body of a request with a limited one. Returns `None` if the request has no body.
     pub(super) fn guard(request: &mut ServiceRequest, limits: &Limits) -> Option<Rc<RefCell<Body>>> {
-        let payload = request.take_payload();
+        let mut payload = request.take_payload();
+        // The client API hashes its bodies itself.
+        let is_own = request.path().starts_with("/raft/v1/");
+        let hash = if is_own { None } else { BodyHash::watch(request.request(), &mut payload) };
         if matches!(payload, Payload::None) {
+            hash.inspect(|hash| hash.set(&[]));
             return None;
         }
         let largest: usize = request.app_data::<BodyBytesMax>().map_or(0, |bytes| bytes.0);

@@ -41,6 +41,10 @@ impl PublicPaths {
         self.prefixes.push(path.to_owned());
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.prefixes.is_empty()
+    }
+
     /// Call this just before you add the application's routes. If `follows_others`, earlier routes can have
     /// paths that are not reserved. They stay protected.
     pub fn mount(&self, app: &mut web::ServiceConfig, follows_others: bool) {

@@ -28,6 +28,10 @@ use crate::{
 /// The maximum total size of the commands in one check. A larger command is sent alone.
 const CHECK_BYTES_MAX: usize = 1 << 20;
 
+/// The upper bits of each build that decodes the second format of the built-in commands.
+const SECOND_FORMAT: u64 = 0x02_b1f0;
+const BUILD_BITS: u32 = 40;
+
 pub(crate) struct Screening {
     machine_type: &'static MachineType,
     is_active: bool,
@@ -36,6 +40,8 @@ pub(crate) struct Screening {
     /// The upper 32 bits identify this run of the node.
     last_id: u64,
     peers: BTreeMap<NodeId, Build>,
+    /// The peers whose last known build lacks the second format. They count even while they are down.
+    older: BTreeSet<NodeId>,
     next_request_for_builds: Time,
     /// The writes that wait, in their order.
     held: VecDeque<NewWrite>,
@@ -66,10 +72,11 @@ impl Screening {
         Screening {
             machine_type,
             is_active: machine_type.encoding != Encoding::Postcard,
-            build: (machine_type.build)(),
+            build: (SECOND_FORMAT << BUILD_BITS) | ((machine_type.build)() >> (64 - BUILD_BITS)),
             timeout,
             last_id: u64::from(run) << 32,
             peers: BTreeMap::new(),
+            older: BTreeSet::new(),
             next_request_for_builds: Time(0),
             held: VecDeque::new(),
             check: None,
@@ -79,7 +86,7 @@ impl Screening {
     #[inline]
     pub(crate) fn is_needed(&mut self, writes: &[NewWrite]) -> bool {
         self.is_active =
-            self.is_active || writes.iter().any(|it| (self.machine_type.is_built_in)(&it.command));
+            self.is_active || writes.iter().any(|it| (self.machine_type.built_in_format)(&it.command) > 0);
         self.is_active
     }
 
@@ -100,6 +107,11 @@ impl Screening {
 
     /// Called while this node leads. Takes the new writes, and leaves those that it can propose now.
     pub(crate) fn screen(&mut self, writes: &mut Vec<NewWrite>, raft: &Raft, peers: &mut Peers, now: Time) {
+        if let Some(node) = self.older.iter().find(|node| raft.membership().contains(**node)) {
+            for write in writes.extract_if(.., |it| (self.machine_type.built_in_format)(&it.command) > 1) {
+                reject(self.machine_type, write, &cannot_decode(*node, "it runs an older release"));
+            }
+        }
         self.held.extend(writes.drain(..));
         while !self.held.is_empty() {
             if self.check.is_none() && !self.begin_check(raft, peers, now) {
@@ -219,6 +231,8 @@ impl Screening {
                 Some(Message::CommandCheck(CommandCheck::Response { id, build: self.build, objections }))
             }
             CommandCheck::Response { id, build, objections } => {
+                self.older.remove(&from);
+                self.older.extend((build >> BUILD_BITS != SECOND_FORMAT).then_some(from));
                 let is_same: bool = build == self.build;
                 self.peers.insert(from, if is_same { Build::Same } else { Build::Other });
                 let check: &mut Check = self.check.as_mut().filter(|check| check.id == id)?;

@@ -55,7 +55,7 @@ impl Cluster<'_> {
         }
         // The next counter is usually in another shard.
         let other = ((counter + 1) % super::counters::KEYS, Bytes::new());
-        match server.write_keyed(request(counter, position, 1 << 32), other).await {
+        match server.write_keyed(request(counter, position, 1 << 32 | 1 << 16), other).await {
             Ok(SessionOutput::Refused(SessionError::KeyReused)) => self.monitor.note(REUSED),
             Ok(output) => self.monitor.fail(EXACTLY_ONCE, format!("a reused key gets {output:?}")),
             Err(_) => {}

@@ -1,0 +1,122 @@
+//! Notices that a build begins with another state than the previous one, such as another capacity of a queue.
+//!
+//! A replica without a snapshot applies the log to that state, so acknowledged commands could get other
+//! results. A file in the data directory has the initial state of the last start.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    panic::{AssertUnwindSafe, catch_unwind},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use raft_actor::{
+    Encoding,
+    offline::{Fault, difference},
+    state_machine::{Codec, build_of},
+};
+use raft_net_http::Endpoint;
+use raft_storage_file::{
+    disk::{Disk, RealDisk},
+    inspect::inspect,
+};
+
+const FORMAT: u8 = 1;
+
+/// A larger state has data that the program has loaded, and that a purge could not erase here.
+const BYTES_MAX: usize = 64 << 10;
+
+pub(crate) struct InitialState {
+    file: PathBuf,
+    /// What the file must contain after the start, if that differs.
+    update: Option<Vec<u8>>,
+    change: Option<Change>,
+}
+
+struct Change {
+    /// Says where the state differs.
+    text: String,
+    affects_replay: bool,
+}
+
+impl InitialState {
+    /// Fails if the state has changed, and a replica can still need it.
+    pub(crate) fn in_memory<M>(data: &Path, machine: &M, codec: &Codec<M>) -> Result<InitialState, String> {
+        // After the round trip, a new field has its default in both states.
+        let recode = |bytes: &[u8]| guarded(&|| (codec.encode)(&(codec.decode)(bytes)?));
+        let compare = |stored: &[u8], own: &[u8], is_same_build: bool| {
+            let own = recode(own)?;
+            let offset = difference(&own, &recode(stored)?)?;
+            let text =
+                Fault::at(&own, offset, "initial state differs from that of the last start").to_string();
+            // A value such as the time of the start must not prevent a mere restart.
+            Some(Change { text, affects_replay: !is_same_build || own[..offset].ends_with(b"capacity") })
+        };
+        let state = InitialState::read(data, build_of::<M>(), guarded(&|| (codec.encode)(machine)), &compare);
+        match &state.change {
+            Some(Change { text: change, affects_replay: true }) if has_first_entry(data) => Err(format!(
+                "the {change}, so the commands in the log could get other results; keep the earlier value, \
+                 and change it in `apply`, as `set_capacity` does; a new field needs its initial value as \
+                 its serde default; if no command so far depends on the value, delete {}",
+                state.file.display()
+            )),
+            _ => Ok(state),
+        }
+    }
+
+    /// Compares the declared capacities of a store. Its database keeps the earlier ones.
+    #[cfg_attr(not(feature = "redb"), allow(dead_code))]
+    pub(crate) fn of_store(data: &Path, capacities: &BTreeMap<&str, u64>) -> InitialState {
+        InitialState::read(data, 0, Encoding::encode_row_value(capacities).ok(), &|stored, _, _| {
+            let stored: BTreeMap<String, u64> = Encoding::decode_row_value(stored).ok()?;
+            let (name, _) =
+                capacities.iter().find(|(name, own)| stored.get(**name).is_some_and(|it| it != *own))?;
+            let text = format!("declared capacity of `{name}` differs from that of the last start");
+            Some(Change { text, affects_replay: true })
+        })
+    }
+
+    fn read(data: &Path, build: u64, own: Option<Vec<u8>>, compare: Compare<'_>) -> InitialState {
+        let file = data.join(".initial-state");
+        let stored = fs::read(&file).unwrap_or_default();
+        let (build, own) = (build.to_be_bytes(), own.filter(|own| own.len() <= BYTES_MAX));
+        let earlier = stored.strip_prefix(&[FORMAT]).and_then(<[u8]>::split_first_chunk);
+        let differing = earlier.zip(own.as_deref()).filter(|((_, stored), own)| stored != own);
+        let change = differing.and_then(|((earlier, stored), own)| compare(stored, own, *earlier == build));
+        let update = own.map(|own| [&[FORMAT], &build[..], &own].concat()).filter(|own| *own != stored);
+        InitialState { file, update, change }
+    }
+
+    pub(crate) fn has_changed(&self) -> bool {
+        self.change.is_some()
+    }
+
+    /// Called after the node has started. After a failure, the next start tries again.
+    pub(crate) fn record(self, endpoint: &Endpoint) {
+        if let Some(Change { text, .. }) = self.change {
+            let message =
+                format!("The {text}. Snapshots keep the earlier value, so change it only in `apply`.");
+            endpoint.warn("initial_state_changed", &message);
+        }
+        if let Some(own) = self.update {
+            let _ = fs::write(self.file, own);
+        }
+    }
+}
+
+/// Describes how the second state differs from the first. Also learns whether both are from one build.
+type Compare<'a> = &'a dyn Fn(&[u8], &[u8], bool) -> Option<Change>;
+
+/// A state with its own snapshots need not support serde.
+fn guarded(encode: &dyn Fn() -> Result<Vec<u8>, Fault>) -> Option<Vec<u8>> {
+    catch_unwind(AssertUnwindSafe(encode)).ok()?.ok()
+}
+
+/// Returns whether a log with commands of the application has never been compacted.
+fn has_first_entry(data: &Path) -> bool {
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let mut logs = inspect(&disk, data).unwrap_or_default().logs;
+    logs.retain(|log| log.folder.ends_with("raft") && !log.folder.ends_with("group0/raft"));
+    logs.iter().filter_map(|log| log.content).any(|log| log.purged.index.0 == 0 && log.last.index.0 > 0)
+}

@@ -1,0 +1,99 @@
+//! The offline tools change only what the user has changed, and name what they drop.
+
+use std::collections::BTreeMap;
+
+use raft_service::{
+    Conversion, Outbox, Position,
+    store::{self, AnyTable, OutboxTable, Store, StoreResult, Table, Transaction},
+};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::{
+    exports::{Any, empty_backup},
+    *,
+};
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Account {
+    price: f64,
+    profile: Value,
+    readings: Vec<Value>,
+}
+
+const ACCOUNTS: Table<u8, Account> = Table::new("accounts");
+const CHARGES: OutboxTable<u8> = OutboxTable::named("charges", 9);
+
+struct Bank<const LISTS_OUTBOX: bool>;
+
+impl<const LISTS_OUTBOX: bool> Store for Bank<LISTS_OUTBOX> {
+    type Command = ();
+    type Output = ();
+    const TABLES: &[&dyn AnyTable] = if LISTS_OUTBOX { &[&ACCOUNTS, &CHARGES] } else { &[&ACCOUNTS] };
+
+    fn apply(_: &mut Transaction, _: Position, (): ()) -> StoreResult<()> {
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn a_tool_that_prints_whole_floats_as_integers_changes_nothing() {
+    let folder = Folder::new();
+    let empty = empty_backup(&folder).await;
+    let account =
+        Account { price: 2.0, profile: json!({ "zoom": 2.0 }), readings: vec![json!(-3.0), json!(4)] };
+    let edit = |lines: Result<String, String>| {
+        assert!(lines.as_ref().unwrap().contains(r#""price":2.0"#), "a typed float stays a number");
+        lines.unwrap().replace(".0", "")
+    };
+    empty().into_memory(folder.path("memory"), Any(account.clone())).unwrap();
+    let program = || Service::builder(Any(Account::default()));
+    let again =
+        folder.import(program(), edit(program().run(&["export", &folder.path("memory")])), "a").unwrap();
+    assert_eq!(Conversion::from_memory(again, Any(Account::default())).unwrap().0.0, account);
+
+    empty()
+        .into_store::<Bank<true>>(folder.path("store"), |it, _| Ok(it.insert(ACCOUNTS, &1, &account)?))
+        .unwrap();
+    let program = store::builder::<Bank<true>>;
+    let again =
+        folder.import(program(), edit(program().run(&["export", &folder.path("store")])), "b").unwrap();
+    assert_eq!(
+        Conversion::from_store::<Bank<true>>(again).unwrap().0.get(ACCOUNTS, &1).unwrap(),
+        Some(account)
+    );
+}
+
+#[test]
+fn an_import_reports_the_rows_of_each_collection() {
+    let folder = Folder::new();
+    let report = |text: &str, name| {
+        let kept = text.lines().filter(|line| !line.contains(r#""key":"vase""#));
+        fs::write(folder.path("edited"), String::from_iter(kept)).unwrap();
+        let arguments = ["import", &folder.path("edited"), "--out", &folder.path(name)];
+        house::house::<house::Price>().run_with(&arguments, &mut Vec::new()).unwrap()
+    };
+    let second = report(include_str!("memory-2.jsonl"), "second");
+    assert!(second.contains("lots: 2 rows before, 1 after (-1)\n"), "{second}");
+    assert!(second.contains("effects.feed.events: 2 rows before, 2 after\n"), "{second}");
+    assert!(report(include_str!("memory-1.jsonl"), "first").contains("lots: 1 rows\n"));
+}
+
+#[tokio::test]
+async fn no_tool_drops_an_outbox_that_the_type_does_not_list() {
+    let folder = Folder::new();
+    let (empty, stored) = (empty_backup(&folder).await, folder.path("store"));
+    empty().into_store::<Bank<true>>(&stored, |it, at| Ok(it.enqueue(CHARGES, at, &1)?.map(drop)?)).unwrap();
+    assert_refused(Conversion::from_store::<Bank<false>>(&stored), &["1 events wait in `charges`"]);
+    let summary = store::builder::<Bank<false>>().run_with(&["export", &stored, "--lossy"], &mut Vec::new());
+    assert!(summary.unwrap().contains("`charges` is not in `Store::TABLES`"));
+
+    let mut outbox = Outbox::new(9);
+    let numbers = [1, 2, 3].map(|event: u8| outbox.push(empty().at(), event).unwrap());
+    outbox.acknowledge(numbers[0]);
+    empty().into_memory(folder.path("memory"), Any(BTreeMap::from([(1, outbox)]))).unwrap();
+    let old =
+        || Conversion::from_memory(folder.path("memory"), Any(BTreeMap::<u8, Outbox<u8>>::new())).unwrap();
+    assert_refused(old().1.into_memory(folder.path("new"), Any(())), &["2 events wait", "`OUTBOXES`"]);
+    old().1.into_memory(folder.path("new"), old().0).unwrap();
+}
