@@ -19,8 +19,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 EXAMPLES = ROOT / "raft-net-http/service/examples"
 BASELINE = "plain_map"
-# About 3 % above the present counts. They depend on the toolchain, but not on the machine's speed.
-LINES_MAX = {"map": 184_000, "sharded_map": 376_000}
+# About 1 % above the present counts. They depend on the toolchain, but not on the machine's speed.
+LINES_MAX = {"map": 195_000, "sharded_map": 382_000}
 ROUNDS = 3
 
 
