@@ -77,6 +77,8 @@ async fn a_watch_that_misses_compacted_changes_is_canceled() {
     for _ in 0..10 {
         put(&keys, 100).await;
     }
+    // A new watch waits for the notifier. If that lags, it still has the first changes in its cache.
+    Messages::open(&keys, watch(json!({}))).await;
     assert_eq!(post(&keys, "/v3/kv/compaction", json!({ "revision": 9 })).await.0, 200);
     let message = messages.next().await.expect("there is an answer");
     let result = &message["result"];
