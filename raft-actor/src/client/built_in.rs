@@ -6,7 +6,7 @@ use crate::{
     error::{SessionError, WriteError},
     node::{FeedEvent, Node},
     sessions::{KeyedRequest, SessionOutput, Sessions, built_in::BuiltIn, keys::KeyUse},
-    state_machine::{BatchStateMachine, StateMachineError, explain_encoding},
+    state_machine::{BatchStateMachine, StateMachineError, encode_or_explain},
 };
 
 impl<S: BatchStateMachine> Node<Sessions<S>> {
@@ -36,8 +36,7 @@ impl<S: BatchStateMachine> Node<Sessions<S>> {
         command: S::Command,
     ) -> Result<SessionOutput<S::Output>, WriteError> {
         let (key, since) = (KeyUse::new(request, &self.0.config, None), S::since(&command));
-        let encoded = S::encode_command(&command)
-            .map_err(|it| WriteError::Rejected { reason: explain_encoding(it) })?;
+        let encoded = encode_or_explain::<S>(&command).map_err(|reason| WriteError::Rejected { reason })?;
         drop(command);
         let send = |built_in: BuiltIn, command: &[u8]| {
             let pending = self.submit_encoded(None, since, built_in.encode_before(command));

@@ -72,7 +72,8 @@ impl IdempotencyKey {
         command: M::Command,
         submit: impl FnOnce(KeyedRequest, M::Command) -> F,
     ) -> Result<M::Output, Error> {
-        let hash = content_hash(&command)?;
+        // With its own encoding, a command need not be serializable.
+        let hash = content_hash(&command).or_else(|_| content_hash(&M::encode_command(&command).ok()))?;
         let content = self.content.map_or_else(|| fingerprint(&command), Ok)?;
         let request = self.request(user.as_ref(), content);
         let user = u64::from_be_bytes(request.user.unwrap_or_default());

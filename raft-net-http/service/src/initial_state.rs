@@ -45,6 +45,15 @@ impl InitialState {
     pub(crate) fn in_memory<M>(data: &Path, machine: &M, codec: &Codec<M>) -> Result<InitialState, String> {
         // After the round trip, a new field has its default in both states.
         let recode = |bytes: &[u8]| guarded(&|| (codec.encode)(&(codec.decode)(bytes)?));
+        InitialState::check(data, build_of::<M>(), guarded(&|| (codec.encode)(machine)), &recode)
+    }
+
+    fn check(
+        data: &Path,
+        build: u64,
+        own: Option<Vec<u8>>,
+        recode: &dyn Fn(&[u8]) -> Option<Vec<u8>>,
+    ) -> Result<InitialState, String> {
         let compare = |stored: &[u8], own: &[u8], is_same_build: bool| {
             let own = recode(own)?;
             let offset = difference(&own, &recode(stored)?)?;
@@ -53,7 +62,7 @@ impl InitialState {
             // A value such as the time of the start must not prevent a mere restart.
             Some(Change { text, affects_replay: !is_same_build || own[..offset].ends_with(b"capacity") })
         };
-        let state = InitialState::read(data, build_of::<M>(), guarded(&|| (codec.encode)(machine)), &compare);
+        let state = InitialState::read(data, build, own, &compare);
         match &state.change {
             Some(Change { text: change, affects_replay: true }) if has_first_entry(data) => Err(format!(
                 "the {change}, so the commands in the log could get other results; keep the earlier value, \
