@@ -4,6 +4,7 @@
 
 mod access;
 mod backup;
+mod bad_builds;
 mod clients;
 mod cluster_command;
 mod compaction;

@@ -22,6 +22,8 @@ pub(crate) mod tag {
     pub(crate) const STOPPING: u32 = 12;
     pub(crate) const ABSENT: u32 = 14;
     pub(crate) const STUCK: u32 = 16;
+    pub(crate) const TERM_BOUNDS: u32 = 18;
+    pub(crate) const APPLY_PROGRESS: u32 = 20;
 }
 
 /// A value that [`Extensions`] can hold.

@@ -18,6 +18,8 @@ pub struct Meters {
     pub leader_changes: u64,
     /// How many leadership transfers this node has begun for the housekeeping of a large state.
     pub planned_transfers: u64,
+    /// How often the state machine has failed on an entry. The cause is a bug of the application.
+    pub apply_failures: u64,
     /// How many elections this node has started.
     pub elections_started: u64,
     /// How many committed entries this node has sent to its state machine.

@@ -187,6 +187,13 @@ pub struct Status {
     /// the panic and the outcome. See [`Config::skip_panics`](crate::Config::skip_panics).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recent_apply_failure: Option<String>,
+    /// Whether the leader's state machine has failed or hangs. This is public only for `raft-actor-admin`.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub is_group_waiting: bool,
+    /// Whether this leader waits at a command that a node has applied before. A skip would lose that write.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) was_failed_command_applied: bool,
     /// The error after which the node has stopped.
     pub failure: Option<String>,
 }

@@ -84,6 +84,22 @@ pub trait LogStorage: Send + 'static {
         LogId::ZERO
     }
 
+    /// Stores a few bytes in place of the previous ones, and flushes them. A node that stops can note there
+    /// which commands no node has applied. Default: does nothing, so if all nodes restart together while a
+    /// command that panics is pending, only an operator can skip it.
+    ///
+    /// An older or a missing record is safe, but a damaged one is not. A storage that wraps another one
+    /// should forward the call.
+    async fn record_handover(&mut self, bytes: Vec<u8>) {
+        let _ = bytes;
+    }
+
+    /// Returns the bytes from [`LogStorage::record_handover`], or none. The node calls this method once,
+    /// after `recover`. A storage that wraps another one should forward the call.
+    async fn last_handover(&mut self) -> Vec<u8> {
+        Vec::new()
+    }
+
     /// Returns the background checks of this storage. The node calls this method once, after `recover`. A
     /// storage that wraps another one should forward the call. Default: `None`.
     fn scrubber(&self) -> Option<Box<dyn Scrubber>> {

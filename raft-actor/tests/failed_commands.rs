@@ -1,13 +1,15 @@
 //! With `skip_panics`, a panic in `apply` fails its command, and the cluster continues.
 
+mod deployments;
 mod format;
 mod odd_values;
 mod proofs;
+mod reads;
 mod site;
 
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::join_all;
 use raft_actor::{
     Client, ClientConfig, ClientError, Consistency, NodeId, ReadError, WriteError,
     membership::ChangeError,
@@ -57,7 +59,7 @@ fn the_text_of_a_panic_reaches_the_alarm_but_no_backup() {
             site.has_databases = has_databases;
             site.start_all(FRAGILE).await;
             assert!(is_skipped(&site.write(1, Command::Poison(1)).await));
-            assert!(site.status(1).await.recent_apply_failure.unwrap().contains("poison"));
+            assert!(site.status(site.leader().await).await.recent_apply_failure.unwrap().contains("poison"));
             let (backup, mut bytes) = (site.node(1).backup(Consistency::Linearizable).await, Vec::new());
             backup.unwrap().write_to(raft_actor::ClusterId(1), &mut bytes).unwrap();
             assert!(!String::from_utf8_lossy(&bytes).contains("poison"));
@@ -71,7 +73,7 @@ fn repeats_are_refused_for_a_minute_without_another_panic_and_also_by_a_fixed_bu
         let mut site = Site::running(&simulator, FRAGILE).await;
         assert!(join_all((0..50).map(|_| site.write(1, Command::Poison(1)))).await.iter().all(is_skipped));
         assert!(is_skipped(&site.write(2, Command::Poison(1)).await));
-        assert_eq!(site.panics(), 3);
+        assert_eq!(site.panics(), 1);
         for node in 1..=3 {
             site.node(node).snapshot().await.unwrap();
             site.restart(node, FIXED).await;
@@ -127,7 +129,7 @@ fn a_client_gets_a_final_refusal_even_after_an_attempt_with_an_unknown_outcome()
         config.attempt_timeout = Duration::from_millis(700);
         let leader = site.leader().await;
         let client = Client::open(site.cluster.runtime.clone(), [site.node(leader)], config).await.unwrap();
-        site.cluster.network.slow(NodeId(leader % 3 + 1), NodeId(leader), Duration::from_millis(450));
+        site.cluster.set_work_time(leader, 200);
         let result = client.write(Command::Poison(1)).await;
         assert!(matches!(result, Err(ClientError::Refused(WriteError::Rejected { .. }))), "{result:?}");
         assert_eq!(client.write(Command::Add(1)).await, Ok(1));
@@ -135,14 +137,14 @@ fn a_client_gets_a_final_refusal_even_after_an_attempt_with_an_unknown_outcome()
 }
 
 #[test]
-fn a_command_that_fails_on_a_minority_or_a_majority_stands_and_leaves_the_format_unchanged() {
-    for (seed, fragile) in [&[0][..], &[1], &[0, 1], &[1, 2]].into_iter().enumerate() {
+fn a_command_that_fails_only_on_followers_stands_and_leaves_the_format_unchanged() {
+    for (seed, fragile) in [&[1][..], &[1, 2]].into_iter().enumerate() {
         simulate(seed as u64, async |simulator| {
             let site = Site::running(&simulator, FIXED).await;
             let roles = site.roles().await;
             fragile.iter().for_each(|role| site.set_build(roles[*role], FRAGILE));
             let result = site.write(roles[0], Command::Poison(1)).await;
-            assert!(matches!(result, Ok(1000) | Err(WriteError::Unknown)), "{result:?}");
+            assert_eq!(result, Ok(1000));
             site.expect_sum(1000).await;
             let status = site.status(roles[fragile[0]]).await;
             assert!(status.recent_apply_failure.unwrap().contains("has sent a snapshot"));
@@ -154,15 +156,45 @@ fn a_command_that_fails_on_a_minority_or_a_majority_stands_and_leaves_the_format
 #[test]
 fn a_leader_gets_its_state_from_a_follower_that_has_failed_on_a_later_command() {
     simulate(1, async |simulator| {
-        let site = Site::running(&simulator, FIXED).await;
-        let [leader, ..] = site.roles().await;
-        site.set_build(leader, FRAGILE);
-        let _ = join(site.write(leader, Command::Poison(1)), site.write(leader, Command::Fatal)).await;
+        let site = Site::running(&simulator, FRAGILE).await;
+        let [leader, next, _] = site.roles().await;
+        site.set_build(leader, FIXED);
+        site.cluster.set_work_time(leader, 500);
+        site.submit(leader, &[Command::Poison(1), Command::Fatal], 50).await;
+        site.node(leader).transfer_leadership(Some(NodeId(next))).await.unwrap();
+        site.cluster.set_work_time(leader, 0);
         site.cluster.sleep(5).await;
-        let status = site.status(site.leader().await).await;
-        assert_eq!(status.replication_error, None);
         site.expect_sum(1000).await;
     });
+}
+
+#[test]
+fn a_hundred_different_repeats_cause_no_further_panic() {
+    simulate(1, async |simulator| {
+        let site = Site::running(&simulator, FRAGILE).await;
+        for number in (0..100).chain(0..100) {
+            assert!(is_skipped(&site.write(1, Command::Poison(number)).await));
+        }
+        assert_eq!(site.panics(), 100);
+    });
+}
+
+#[test]
+fn queued_panics_replay_a_long_log_only_once() {
+    for large_state_bytes in [0, 1] {
+        simulate(1, async |simulator| {
+            let mut site = Site::new(&simulator, 3);
+            (site.cluster.config.append_bytes_max, site.cluster.config.large_state_bytes) =
+                (4096, large_state_bytes);
+            site.start_all(FRAGILE).await;
+            let leader = site.leader().await;
+            site.submit(leader, &[Command::Add(1); 1000], 1000).await;
+            site.cluster.set_work_time(leader, 30);
+            site.submit(leader, &[1, 2, 3, 4, 5].map(Command::Poison), 1000).await;
+            site.expect_sum(1000).await;
+            assert_eq!(site.calls(), 3 * 1000 + 1000 + 5);
+        });
+    }
 }
 
 #[test]
@@ -189,7 +221,8 @@ fn a_panic_in_fire_is_never_skipped_and_the_nodes_serve_local_reads_until_a_fixe
                 .into_iter()
                 .chain(has_command.then_some(Command::Add(1)));
             join_all(commands.map(|command| site.write(leader, command))).await;
-            site.cluster.sleep(5).await;
+            site.cluster.sleep(8).await;
+            let leader = site.leader().await;
             let status = site.status(leader).await;
             assert!(status.replication_error.unwrap().contains("no skip helps"));
             let refused = site.node(leader).skip_command(status.applied_index.next()).await;
@@ -274,7 +307,7 @@ fn an_alarm_names_the_index_and_the_panic_for_ten_minutes() {
         let now = health(0).await;
         let (alarm, nodes) = now.alarms.first_key_value().unwrap();
         assert!(alarm.message.contains(&format!("at index {index} (panicked: poison  1)")), "{alarm:?}");
-        assert_eq!((now.is_working(), &*alarm.name, nodes.len()), (true, "apply_failed", 3));
+        assert_eq!((now.is_working(), &*alarm.name, nodes.len()), (true, "apply_failed", 1));
         site.cluster.sleep(600).await;
         assert!(health(0).await.is_healthy());
         let (alarm, nodes) = health(2).await.alarms.pop_first().unwrap();

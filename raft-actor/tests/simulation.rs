@@ -24,6 +24,7 @@ enum Bug {
     IncompleteSnapshot,
     /// The output depends on state that does not come from the log.
     UnstableOutput,
+    ClearPanics,
 }
 
 /// The lists by number, and the number of commands applied.
@@ -83,6 +84,7 @@ impl StateMachine for LedgerMachine {
                 list.len() as u64
             }
             Change::Clear { list, length } => {
+                assert!(self.bug != Bug::ClearPanics, "a bug");
                 let list = ledger.lists.entry(list).or_default();
                 let before = list.len() as u64;
                 if before == length {
@@ -333,4 +335,10 @@ fn a_node_recovers_the_data_that_its_disk_has_lost() {
 #[test]
 fn forged_messages_cannot_fence_a_new_cluster() {
     simulation_of(FaultKind::Misbehaviour).check([275, 673, 719, 760]);
+}
+
+#[test]
+fn a_panic_is_reported_with_its_command_and_without_advice_for_operators() {
+    let what = simulation(Bug::ClearPanics).run(1).unwrap_err().violation.what;
+    assert!(what.contains("(a bug); the command is Clear { list: ") && !what.contains("skip"), "{what}");
 }

@@ -6,7 +6,7 @@ use raft_actor::{
     storage::{GroupStorage, LogStorage},
     types::{GroupId, LogId, LogIndex, Term},
 };
-use raft_storage_file::{SharedGroupStorage, simulated_disk::SimulatedDisk};
+use raft_storage_file::{SharedGroupStorage, disk::Disk, simulated_disk::SimulatedDisk};
 
 use crate::support::{self, FOLDER, IDENTITY, block_on, options, vote};
 
@@ -82,4 +82,31 @@ fn the_record_has_the_documented_bytes() {
     let (bytes, incarnation) = (disk.bytes(&path).unwrap(), support::open(&disk).unwrap().1.incarnation);
     let fields = [1, incarnation, 7, 2].map(u64::to_le_bytes).concat();
     assert_eq!(bytes, [b"FRAP", &crc32c::crc32c(&fields).to_le_bytes(), &fields[..]].concat());
+}
+
+#[test]
+fn the_handover_survives_later_records_and_counts_as_missing_if_it_is_damaged() {
+    for is_shared in [false, true] {
+        let (disk, path) = with_record(is_shared);
+        let handover = || block_on(open(&disk, is_shared).0.last_handover());
+        assert_eq!(handover(), b"");
+        let (mut log, _) = open(&disk, is_shared);
+        block_on(log.record_handover(b"a longer one".to_vec()));
+        block_on(log.record_handover(b"bounds".to_vec()));
+        block_on(log.record_applied(SECOND));
+        drop(log);
+        assert_eq!(handover(), b"bounds");
+        assert_eq!(open(&disk, is_shared).1, SECOND);
+
+        let bytes = disk.bytes(&path).unwrap();
+        assert_eq!(
+            bytes[44..74],
+            [b"\x01\0\0\0\0\0\0\0", &bytes[16..24], b"\x06\0\0\0\0\0\0\0bounds"].concat()
+        );
+        for (offset, byte) in (40..74).zip(&bytes[40..]) {
+            disk.open(&path).unwrap().write_at(offset, &[byte ^ 1]).unwrap();
+            assert_eq!(handover(), b"");
+            disk.open(&path).unwrap().write_at(offset, &[*byte]).unwrap();
+        }
+    }
 }

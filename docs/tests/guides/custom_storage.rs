@@ -45,6 +45,14 @@ impl<L: LogStorage> LogStorage for Measured<L> {
         self.log.read(first, last, bytes_max).await
     }
 
+    async fn record_handover(&mut self, bytes: Vec<u8>) {
+        self.log.record_handover(bytes).await;
+    }
+
+    async fn last_handover(&mut self) -> Vec<u8> {
+        self.log.last_handover().await
+    }
+
     async fn record_applied(&mut self, last: LogId) {
         self.log.record_applied(last).await;
     }

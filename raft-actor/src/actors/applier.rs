@@ -21,7 +21,10 @@ use std::{
     io,
     panic::{AssertUnwindSafe, catch_unwind},
     pin::pin,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -117,6 +120,7 @@ impl Applier {
         let watchdog = Watchdog::new(consensus.clone(), config);
         let machine = Machine {
             progress: watchdog.progress.clone(),
+            begun: Arc::default(),
             skips: Skips::new(state_machine.machine_type(), &membership),
             errors: Errors::new(),
             allowances: VecDeque::new(),
@@ -149,6 +153,10 @@ impl Applier {
         self
     }
 
+    pub(crate) fn begun(&self) -> Arc<AtomicU64> {
+        self.machine.as_ref().expect("the applier has not started").begun.clone()
+    }
+
     /// Hides the states before `end` from [`Node::wait_for`](crate::Node::wait_for).
     pub(crate) fn replaying_to(mut self, end: LogId) -> Applier {
         self.machine.iter_mut().for_each(|machine| machine.replay_end = end);
@@ -168,9 +176,13 @@ impl Applier {
             let machine = self.machine.as_mut().ok_or(Stop::Shutdown)?;
             match message {
                 ToApplier::Apply { entries, mut waiters } => {
-                    let is_awaited = !waiters.is_empty();
-                    machine.batches.push_back(Committed { entries, received: 0, is_awaited });
-                    if is_awaited {
+                    // The core sends the entries again after a failure, but their clients stay here.
+                    let is_awaited = !waiters.is_empty()
+                        || entries.first().is_some_and(|it| self.watchdog.awaits_from(it.id.index));
+                    if machine.halted_at.is_none() {
+                        machine.batches.push_back(Committed { entries, received: 0, is_awaited });
+                    }
+                    if !waiters.is_empty() {
                         for EntryWaiter { id, waiter, .. } in &mut waiters {
                             if let Some(allowance) = waiter.allowance.take() {
                                 machine.allowances.push_back((id.index, allowance));
@@ -262,7 +274,9 @@ impl Applier {
         if std::mem::replace(&mut self.deadline, at) != at {
             self.consensus.send(Input::Deadline { at }.into());
         }
-        if !self.watchdog.waiters.is_empty() {
+        if self.watchdog.awaits_from(last.index.next()) {
+            self.answer_through(last.index)?;
+        } else if !self.watchdog.waiters.is_empty() {
             let any_local = self.watchdog.waiters.iter().flatten().any(|waiter| waiter.waiter.is_local());
             machine.answer(self.watchdog.waiters.drain(..));
             if any_local {
@@ -425,6 +439,8 @@ fn error_for(errors: &Errors, id: LogId) -> WriteError {
 struct Machine {
     state_machine: Box<dyn AnyMachine>,
     progress: ProgressFlag,
+    /// See [`Input::ApplyBegun`].
+    begun: Arc<AtomicU64>,
     /// Whether the state machine stores its state itself.
     is_durable: bool,
     /// Whether the state machine implements `snapshot`, but not `restore`.
@@ -452,7 +468,7 @@ struct Machine {
     allowances: VecDeque<(LogIndex, Allowance)>,
     /// Describes the last error of [`Machine::apply`] if the node may survive it.
     failure: Option<ApplyFailure>,
-    /// Set while `batches` begins with a failed entry, and must wait.
+    /// The failed entry, until a skip or a snapshot arrives.
     halted_at: Option<LogIndex>,
     database: Option<SharedMonitor>,
     /// Whether the core knows that the database is damaged.
@@ -487,7 +503,7 @@ impl Machine {
     }
 
     fn has_entries(&self) -> bool {
-        !self.batches.is_empty() && self.halted_at.is_none()
+        !self.batches.is_empty()
     }
 
     /// Gives clients the outputs of their commands. Both are in the order of the log.
@@ -548,6 +564,8 @@ impl Machine {
         since_clock: &mut usize,
         is_over: &dyn Fn() -> bool,
     ) -> Result<(), StateMachineError> {
+        let last = self.batches.back().and_then(|batch| batch.entries.last());
+        self.begun.fetch_max(last.map_or(0, |entry| entry.id.index.0), Ordering::SeqCst);
         let first = self.applied.0.index.next().0;
         let span = tracing::debug_span!("apply", first, last = tracing::field::Empty).entered();
         let mut turn = Turn {
@@ -714,7 +732,7 @@ impl Actor for Applier {
             *turns = Turns { began: context.now(), since_clock: 0 };
         }
         let Err(stop) = self.process(batch, context).await else {
-            if self.machine.as_ref().is_some_and(|machine| machine.halted_at.is_some()) {
+            if !self.watchdog.waiters.is_empty() {
                 self.watchdog.expire_halted(context);
             }
             return;

@@ -20,7 +20,10 @@ pub(crate) mod snapshot_limits;
 mod timeouts;
 mod unusable;
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
 
 use tokio::sync::oneshot;
 
@@ -86,6 +89,8 @@ pub(crate) struct Actors {
     pub(crate) election_timer: Addr<ToElectionTimer>,
     pub(crate) log_store: Addr<ToLogStore>,
     pub(crate) applier: Addr<ToApplier>,
+    /// The last index that the applier has begun. A message could arrive after a client has seen the entry.
+    pub(crate) begun: Arc<AtomicU64>,
     /// `None` if the node has no snapshot storage.
     pub(crate) snapshotter: Option<Addr<ToSnapshotter>>,
 }
@@ -165,6 +170,7 @@ impl Actor for Consensus {
                 self.check_clients(now);
                 self.step(now);
             }
+            self.begin_rebuild();
             self.follow_applied(now);
             self.continue_shutdown(now);
             self.peers.rejections.follow(&self.raft, now);
@@ -336,6 +342,9 @@ impl Consensus {
         if let Message::ReadIndexReply(reply) = &message {
             self.shutdown.barrier.replied(from, reply.id);
         }
+        if matches!(message, Message::ReadIndex(_)) && self.config.skips_panics() {
+            inputs.push(Input::ApplyBegun { index: LogIndex(self.actors.begun.load(Ordering::SeqCst)) });
+        }
         match message {
             Message::ForwardWrites(forward) => {
                 clients.receive_writes(from, forward, raft, peers, now);
@@ -493,6 +502,10 @@ impl Consensus {
         self.shutdown.finish_transfer(&self.raft, &mut self.peers, now);
         if self.shutdown.hand_over_vote(&self.raft, &mut self.peers, &self.config, now) {
             self.inputs.push(Input::Stopping);
+            self.step(now);
+        }
+        while self.shutdown.finish_entries(&self.raft, now) {
+            self.inputs.push(Input::StepDown);
             self.step(now);
         }
     }

@@ -73,6 +73,7 @@ impl LogStore {
                     let _ = reply.send(entries.map_err(|error| error.to_string()));
                 }
                 ToLogStore::Purge(through) => self.purges.push_back((through, Vec::new())),
+                ToLogStore::RecordHandover(bytes) => self.storage.record_handover(bytes).await,
                 ToLogStore::RecordApplied(last) => self.storage.record_applied(last).await,
                 // The caller may have stopped waiting.
                 ToLogStore::Erase(step, reply) => drop(reply.send(self.erase(step).await?)),

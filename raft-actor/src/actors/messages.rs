@@ -224,6 +224,8 @@ pub(crate) enum ToLogStore {
     },
     /// Delete all entries up to and including this one.
     Purge(LogId),
+    /// See `LogStorage::record_handover`.
+    RecordHandover(Vec<u8>),
     /// See `LogStorage::record_applied`.
     RecordApplied(LogId),
     /// See `LogStorage::erase`.

@@ -53,12 +53,30 @@ impl Raft {
     }
 
     pub(super) fn apply_failed(&mut self, failure: ApplyFailure) {
+        // The applier drops its pending entries, because this node may lose its leadership before the skip.
+        self.dispatched_index = failure.entry.index.previous();
+        self.applying.batches.clear();
+        self.applying.bytes = 0;
         (self.failures.halt, self.failures.is_rebuilding) = (Some((failure, self.now)), true);
-        // The leader needs the reports of all members, and they may not know yet that the entry is committed.
+        self.state_bounds();
         self.following.ack_due = true;
         if let Some(leadership) = self.leadership_mut() {
             leadership.is_heartbeat_due = true;
         }
+    }
+
+    /// A snapshot spares the next rebuild a slow replay. Like one for a peer, it waits for no turn, and may
+    /// fail.
+    pub(super) fn state_rebuilt(&mut self, was_slow: bool) {
+        self.failures.is_rebuilding = false;
+        if was_slow && self.can_take_snapshot() && self.now >= self.snapshots.full_refused_until {
+            self.take_snapshot(Effect::TakeFullSnapshot);
+            self.snapshots.is_of_rebuild = true;
+        }
+    }
+
+    pub(crate) fn is_saving_rebuild(&self) -> bool {
+        self.snapshots.is_taking && self.snapshots.is_of_rebuild
     }
 
     /// Clients may have seen all applied entries, so the snapshot that replaces the state must cover them.
@@ -116,7 +134,7 @@ impl Raft {
                 return;
             }
             if decision.verdict == Verdict::Skipped && !self.is_witness() {
-                if subject > self.last_attempted() {
+                if subject > self.dispatched_index {
                     self.effects.push(Effect::SkipCommand { index: subject, decided_at: at });
                     self.failures.halt.take_if(|(failure, _)| failure.entry.index == subject);
                 } else if subject > self.applied_index {
@@ -131,14 +149,9 @@ impl Raft {
         }
     }
 
-    /// Returns the last entry that the state machine may apply without a further step of the core.
-    pub(super) fn last_attempted(&self) -> LogIndex {
-        self.halted_at().map_or(self.dispatched_index, LogIndex::previous)
-    }
-
     /// Returns the last entry that failures and decisions let the state machine apply.
     pub(super) fn last_undisputed(&self) -> LogIndex {
-        let own = self.halted_at().map_or(LogIndex(u64::MAX), LogIndex::previous);
+        let own = self.halted_at().map_or(LogIndex(u64::MAX), LogIndex::previous).min(self.last_cleared());
         let limit = |decision: &Decision| match decision.verdict {
             _ if self.is_witness() => None,
             _ if decision.subject() > self.dispatched_index => Some(decision.subject().previous()),
@@ -149,7 +162,7 @@ impl Raft {
         self.decisions_after(self.failures.followed).iter().filter_map(limit).fold(own, LogIndex::min)
     }
 
-    /// A leader asks only members whether they have applied a command, so other nodes must not apply one.
+    /// A leader of 0.1.4 asks only members whether they have applied a command, so no other node may.
     pub(super) fn last_as_member(&self) -> LogIndex {
         let (log_id, members) = self.log.membership();
         match self.config.skips_panics() && !members.contains(self.id) {
@@ -161,7 +174,7 @@ impl Raft {
     /// Returns the entry after which no run of this node has applied any, as far as its disk is the same.
     pub(super) fn last_touched(&self) -> LogId {
         let restoring = self.snapshots.restoring.as_ref().map(|snapshot| snapshot.last);
-        let in_this_run = self.log_id_at(self.last_attempted()).max(self.log.purged());
+        let in_this_run = self.log_id_at(self.dispatched_index).max(self.log.purged());
         let others = [restoring, self.fence().map(end_of), Some(self.applied_before_start())];
         others.into_iter().flatten().fold(self.failures.earlier_runs.max(in_this_run), LogId::max)
     }
@@ -172,12 +185,8 @@ impl Raft {
         lost.max(self.halted_at())
     }
 
-    /// Called when the applier has restored the leader's snapshot. It has dropped its waiting entries.
+    /// Called when the applier has restored the leader's snapshot.
     pub(super) fn state_replaced(&mut self, snapshot: &SnapshotMeta) {
-        if self.failures.halt.is_some() {
-            self.applying.batches.clear();
-            self.applying.bytes = 0;
-        }
         let loaded = snapshot.membership.decided_at();
         self.failures = Failures { loaded, ..Failures::after_start(self.failures.earlier_runs) };
     }
@@ -186,6 +195,7 @@ impl Raft {
     /// decision before it learns that the command is committed.
     pub(super) fn commit_for(&self, last: LogIndex) -> LogIndex {
         let subjects = self.decisions_after(last).iter().map(Decision::subject);
-        subjects.filter(|it| *it <= last).map(LogIndex::previous).fold(self.commit_index, LogIndex::min)
+        let cleared = self.leader_first.cleared;
+        subjects.filter(|it| *it <= last).map(LogIndex::previous).fold(cleared, LogIndex::min)
     }
 }

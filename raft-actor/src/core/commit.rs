@@ -30,14 +30,19 @@ impl Raft {
             }
         });
         if reached >= leadership.term_start {
-            self.commit_to(reached);
+            self.commit_index = self.commit_index.max(reached);
         }
         // ANCHOR_END: commit
+        if !self.config.skips_panics() {
+            self.leader_first.cleared = self.commit_index;
+        }
     }
 
-    /// Raises the commit index. It never decreases.
+    /// Raises the commit index to an entry that [every node may apply](super::leader_first). It never
+    /// decreases.
     pub(super) fn commit_to(&mut self, index: LogIndex) {
         self.commit_index = self.commit_index.max(index);
+        self.leader_first.cleared = self.leader_first.cleared.max(index);
     }
 
     /// Returns whether this leader knows the commit index. A new leader does not know it until it has
@@ -58,7 +63,7 @@ impl Raft {
     }
 
     /// Sends committed entries to the state machine, as long as it has room for them. Sends each entry once,
-    /// in order.
+    /// in order, unless the state machine fails and drops it.
     pub(super) fn apply_committed(&mut self) {
         // An entry must also be on this node's own disk. Otherwise, a crash could leave the state machine
         // ahead of the log.
@@ -70,6 +75,7 @@ impl Raft {
         // Raft §7: if a snapshot is being restored, the next entries must be applied to its state.
         while self.dispatched_index < last
             && self.snapshots.restoring.is_none()
+            && !self.failures.is_rebuilding
             && self.applying.has_room(&self.config)
         {
             let (first, bytes_max) = (self.dispatched_index.next(), self.config.append_bytes_max);
@@ -90,6 +96,7 @@ impl Raft {
     pub(super) fn applied(&mut self, index: LogIndex) {
         self.applied_index = self.applied_index.max(index.min(self.dispatched_index));
         let applied = self.applied_index;
+        self.commit_to(applied);
         while let Some((_, bytes)) = self.applying.batches.pop_front_if(|(last, _)| *last <= applied) {
             self.applying.bytes -= bytes;
         }

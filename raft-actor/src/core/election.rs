@@ -236,6 +236,7 @@ impl Raft {
     /// Becomes a follower in the current term or a later one (Raft §5.1). If the term stays the same, the
     /// node keeps its vote.
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
+        let previous_term = self.term();
         // ANCHOR: later-term
         let is_newer = term > self.term();
         if is_newer {
@@ -247,6 +248,7 @@ impl Raft {
             self.restart_election_timeout();
             self.leader_contact = None;
             self.log_reads.retain(|reader, _| *reader == LogReader::Applier);
+            self.leadership_ended(previous_term);
             self.end_transfer(leadership.transfer, is_newer);
             self.fail_pending_change(leadership.change);
             self.fail_leader_reads(leadership.reads);

@@ -1,4 +1,7 @@
-//! What the members tell the leader, so that it can [decide](super::skip_decisions) about a failed command.
+//! What the members and the leader tell each other about a failed command.
+//!
+//! A leader of release 0.1.4 does not [apply first](super::leader_first). It skips a command if every member
+//! reports that it has never applied it, before and after a hold. So all fields of a report must stay true.
 
 use std::collections::BTreeMap;
 
@@ -7,13 +10,12 @@ use serde::{Deserialize, Serialize};
 use super::{interface::Effect, progress::Progress, state::Raft};
 use crate::{
     extensions::{Extensions, Tagged, tag},
-    membership::decision::{ApplyFailure, Decision, Verdict},
+    membership::decision::{ApplyFailure, Decision},
     message::Message,
     types::{LogId, LogIndex, NodeId, Role, Term, Time},
 };
 
-/// Whether each node runs a release that supports skip decisions, as of its last contact with a leader. All
-/// nodes keep a copy, so that a new leader also knows the answer for a member that is down.
+/// Only release 0.1.4 fills and reads this.
 type Releases = BTreeMap<NodeId, bool>;
 
 /// The leader asks for a [`Report`]. Only a release that can read decisions responds.
@@ -26,14 +28,14 @@ struct Inquiry {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Report {
     term: Term,
-    pub(super) incarnation: u64,
+    incarnation: u64,
     /// The log matches the leader's through this index, and is flushed.
-    pub(super) stored: LogIndex,
+    stored: LogIndex,
     pub(super) applied: LogIndex,
     /// See [`Raft::last_applicable`].
-    pub(super) applicable: LogIndex,
+    applicable: LogIndex,
     /// See [`Raft::last_touched`].
-    pub(super) touched: LogId,
+    touched: LogId,
     pub(super) failure: Option<ApplyFailure>,
     releases: Releases,
 }
@@ -46,11 +48,25 @@ impl Tagged for Report {
     const TAG: u32 = tag::APPLY_REPORT;
 }
 
+/// A node that applies first when it leads adds this to each inquiry and report.
+#[derive(Serialize, Deserialize)]
+struct ApplyProgress {
+    /// See [`Raft::applied_anywhere`].
+    applied: LogIndex,
+    /// See [`Raft::is_leader_waiting`].
+    is_waiting: bool,
+}
+
+impl Tagged for ApplyProgress {
+    const TAG: u32 = tag::APPLY_PROGRESS;
+}
+
+/// What this node has heard about the state machines of others.
 #[derive(Clone, Debug, Default)]
-pub(super) struct KnownReleases {
-    own: Releases,
-    /// What this leader has last sent to all peers.
-    relayed: Releases,
+pub(super) struct Reported {
+    applied: LogIndex,
+    /// This outlasts the term, because the leadership passes on until each voter has tried a failed entry.
+    leader_waits_until: Time,
 }
 
 impl Progress {
@@ -62,29 +78,59 @@ impl Progress {
 impl Raft {
     /// Returns whether the core handles this message.
     pub(crate) fn handles(extensions: &Extensions) -> bool {
-        [tag::APPLY_INQUIRY, tag::APPLY_REPORT, tag::STOPPING, tag::ABSENT, tag::STUCK]
+        [tag::APPLY_INQUIRY, tag::APPLY_REPORT, tag::TERM_BOUNDS, tag::STOPPING, tag::ABSENT, tag::STUCK]
             .iter()
             .any(|tag| extensions.contains(*tag))
     }
 
     pub(super) fn receive_about_failures(&mut self, from: NodeId, extensions: &Extensions) {
-        let term = self.term();
-        if let Some(inquiry) =
-            extensions.get::<Inquiry>().filter(|it| it.term == term && self.leader == Some(from))
-        {
-            self.releases.own.extend(inquiry.releases.into_iter().chain([(from, true)]));
+        self.learn_bounds(extensions);
+        let (term, progress) = (self.term(), extensions.get::<ApplyProgress>());
+        if extensions.get::<Inquiry>().is_some_and(|it| it.term == term && self.leader == Some(from)) {
+            self.following.leader_applies_first = progress.is_some() && !self.membership().is_witness(from);
+            if progress.as_ref().is_some_and(|it| it.is_waiting) {
+                self.reported.leader_waits_until = self.now.after(self.config.election_timeout_min);
+            }
             self.send_report(from);
-        }
-        if let Some(report) = extensions.get::<Report>().filter(|report| report.term == term)
+        } else if let Some(report) = extensions.get::<Report>().filter(|report| report.term == term)
             && let Some(peer) = self.leadership_mut().and_then(|leadership| leadership.peers.get_mut(&from))
         {
-            let mut releases = report.releases.clone();
             peer.report = Some(Box::new(report));
-            releases.append(&mut self.releases.own);
-            releases.insert(from, true);
-            releases.retain(|node, _| self.membership().contains(*node));
-            self.releases.own = releases;
+            // The followers need not wait for this leader to apply what another node has applied.
+            self.commit_to(progress.as_ref().map_or(LogIndex(0), |it| it.applied.min(self.commit_index)));
+        } else {
+            return;
         }
+        let applied = progress.map_or(LogIndex(0), |it| it.applied.min(self.log.last().index));
+        self.reported.applied = self.reported.applied.max(applied);
+    }
+
+    /// A leader can have the commit of an earlier term from a node that does not apply first.
+    pub(super) fn leader_has_applied(&mut self, commit: LogIndex) {
+        if commit > self.reported.applied && self.term_at(commit) == Some(self.term()) {
+            self.reported.applied = commit;
+        }
+    }
+
+    /// Returns the last entry that a node is known to have applied, in any of its runs.
+    fn applied_anywhere(&self) -> LogIndex {
+        let record = self.applied_before_start.filter(|it| !self.lacks_record && self.log.holds(*it));
+        let own = self.applied_index.max(record.unwrap_or_default().index);
+        if self.is_witness() { self.reported.applied } else { own.max(self.reported.applied) }
+    }
+
+    pub(crate) fn was_applied(&self, entry: LogId) -> bool {
+        entry.index <= self.applied_anywhere()
+    }
+
+    /// Returns whether this node leads, and a failure or a slow command keeps it from applying its log.
+    pub(super) fn is_leader_waiting(&self) -> bool {
+        let is_busy = self.failures.is_rebuilding || self.applying.blocked_since.is_some();
+        self.leadership().is_some() && (is_busy || self.halt().is_some() || self.open_failure().is_some())
+    }
+
+    pub(super) fn is_group_waiting(&self) -> bool {
+        self.is_leader_waiting() || self.now < self.reported.leader_waits_until
     }
 
     /// Called with each acknowledgement, so that a decision waits for no heartbeat.
@@ -95,8 +141,16 @@ impl Raft {
     }
 
     fn send_report(&mut self, to: NodeId) {
-        let message = Message::Extension(Extensions::of(&self.own_report()));
-        self.effects.push(Effect::Send { to, message });
+        self.send_about_failures(to, &self.own_report());
+    }
+
+    fn send_about_failures(&mut self, to: NodeId, value: &impl Tagged) {
+        let progress =
+            ApplyProgress { applied: self.applied_anywhere(), is_waiting: self.is_leader_waiting() };
+        let mut extensions = self.known_bounds();
+        extensions.set(Some(value));
+        extensions.set(self.config.skips_panics().then_some(&progress));
+        self.effects.push(Effect::Send { to, message: Message::Extension(extensions) });
     }
 
     fn own_report(&self) -> Report {
@@ -108,7 +162,7 @@ impl Raft {
             applied: if self.has_lost_state { LogIndex(0) } else { self.applied_index },
             applicable: self.last_applicable(),
             touched: self.last_touched(),
-            releases: self.releases.own.clone(),
+            releases: Releases::new(),
             failure: self.halt().map(|(failure, _)| failure.clone()),
         }
     }
@@ -116,17 +170,12 @@ impl Raft {
     /// Asks each peer once per connection, to learn its release. During a failure, asks with each heartbeat.
     pub(super) fn inquire(&mut self, has_failure: bool) {
         let Some(leadership) = self.leadership().filter(|it| it.is_heartbeat_due) else { return };
-        let asks_all = has_failure || self.releases.own != self.releases.relayed;
-        let asks = |peer: &Progress| asks_all || (self.config.skips_panics() && peer.report.is_none());
+        let is_waiting = self.is_leader_waiting();
+        let is_due = |peer: &Progress| is_waiting || peer.report.is_none() || peer.has_failed();
+        let asks = |peer: &Progress| has_failure || (self.config.skips_panics() && is_due(peer));
         let peers = leadership.peers.iter().filter(|(node, peer)| asks(peer) && self.is_in_contact(**node));
-        let peers: Releases = peers.map(|(node, peer)| (*node, peer.report.is_some())).collect();
-        self.releases.own.extend(&peers);
-        if asks_all {
-            self.releases.relayed.clone_from(&self.releases.own);
-        }
-        for to in peers.into_keys() {
-            let inquiry = Inquiry { term: self.term(), releases: self.releases.own.clone() };
-            self.effects.push(Effect::Send { to, message: Message::Extension(Extensions::of(&inquiry)) });
+        for to in Vec::from_iter(peers.map(|(node, _)| *node)) {
+            self.send_about_failures(to, &Inquiry { term: self.term(), releases: Releases::new() });
         }
     }
 
@@ -143,14 +192,18 @@ impl Raft {
         self.peer(node).is_some_and(|peer| peer.report.is_some())
     }
 
-    /// Returns whether `node` supported skip decisions at its last contact with a leader.
-    pub(super) fn had_skip_support(&self, node: NodeId) -> bool {
-        self.releases.own.get(&node) == Some(&true)
-    }
-
     /// Returns whether this node has failed on an entry that the peer has applied.
     pub(super) fn is_overtaken_by(&self, peer: &Progress) -> bool {
         self.halted_at().zip(peer.report.as_ref()).is_some_and(|(index, report)| report.applied >= index)
+    }
+
+    /// Returns whether the peer has failed on an entry that this leader will not reach. The peer can continue
+    /// after a skip only if it leads.
+    pub(super) fn holds_back(&self, peer: &Progress) -> bool {
+        let has_passed = |report: &Report| self.applied_index > report.applied;
+        let has_state = !self.is_witness() && !self.has_lost_state;
+        let is_ahead = has_state && (self.halt().is_some() || peer.report.as_deref().is_some_and(has_passed));
+        peer.has_failed() && !self.can_serve() && !is_ahead
     }
 
     /// Returns whether a halted leader keeps leading. The others seem ready until they reach the entry, too.
@@ -167,7 +220,6 @@ impl Raft {
     }
 
     fn is_under_way(&self, decision: &Decision, failure: &ApplyFailure) -> bool {
-        decision.failure.entry == failure.entry
-            && (decision.verdict == Verdict::Held || decision.at > self.commit_index)
+        decision.failure.entry == failure.entry && decision.at > self.commit_index
     }
 }

@@ -204,9 +204,9 @@ pub enum Input {
     /// The state machine has failed on an entry. It rebuilds the state before that entry, and waits there.
     #[doc(hidden)]
     ApplyFailed { failure: ApplyFailure },
-    /// That rebuild no longer needs the snapshot and the log.
+    /// That rebuild no longer needs the snapshot and the log. It was slow if a new snapshot would pay.
     #[doc(hidden)]
-    StateRebuilt,
+    StateRebuilt { was_slow: bool },
     /// The database of the state machine is damaged. The state machine drops all entries until a restore.
     #[doc(hidden)]
     StateLost,
@@ -234,6 +234,13 @@ pub enum Input {
     /// The entries up to this one must leave the log as soon as a snapshot covers them.
     #[doc(hidden)]
     DropTrailing { through: LogIndex },
+    /// This leader is about to stop, and has found no successor.
+    #[doc(hidden)]
+    StepDown,
+    /// The state machine has begun no entry after `index`. With `skip_panics`, this precedes each request of
+    /// a follower for a read index, and is at least as recent.
+    #[doc(hidden)]
+    ApplyBegun { index: LogIndex },
 }
 
 /// Something to do. Carry out effects in the order in which the core returns them.

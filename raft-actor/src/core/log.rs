@@ -66,12 +66,6 @@ impl Log {
         }
     }
 
-    /// Returns the membership that is in force at `index`, and all later ones.
-    pub(super) fn memberships_from(&self, index: LogIndex) -> impl Iterator<Item = &Membership> {
-        let earlier = self.memberships.partition_point(|(id, _)| id.index <= index);
-        [&self.base].into_iter().chain(&self.memberships).skip(earlier).map(|(_, membership)| membership)
-    }
-
     pub(super) fn terms(&self) -> &TermMap {
         &self.terms
     }

@@ -79,6 +79,7 @@ mod healing;
 mod health;
 mod housekeeping;
 mod identity;
+mod leader_first;
 mod lost_disks;
 mod readiness;
 mod reads;

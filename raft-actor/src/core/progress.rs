@@ -55,11 +55,7 @@ pub(super) struct Progress {
     answered_in: Option<Duration>,
     /// The highest commit index that the peer can know from the messages sent to it.
     sent_commit: LogIndex,
-    /// The same, but a broken connection does not reset it.
-    ever_sent_commit: LogIndex,
-    /// Its value when `incarnation` became known. An earlier disk may have received those messages.
-    commit_sent_blindly: LogIndex,
-    /// The latest read index that the peer got without a round, whose heartbeat would carry the commit index.
+    /// The latest read index of the peer, unless the heartbeat of its round has carried that commit index.
     pub(super) read_index: LogIndex,
     /// The latest heartbeat round that was sent, and the latest that was answered (thesis §6.4).
     pub(super) round_sent: u64,
@@ -113,15 +109,6 @@ impl Progress {
         self.next_index
     }
 
-    pub(super) fn ever_sent_commit(&self) -> LogIndex {
-        self.ever_sent_commit
-    }
-
-    /// Returns the only disk that this leader can have told that `index` is committed, or 0 if it is unknown.
-    pub(super) fn only_disk_told(&self, index: LogIndex) -> u64 {
-        if self.commit_sent_blindly < index { self.incarnation } else { 0 }
-    }
-
     pub(super) fn incarnation(&self) -> u64 {
         self.incarnation
     }
@@ -144,7 +131,7 @@ impl Progress {
         }
         self.round_answered = self.round_answered.max(round);
         if self.incarnation == 0 {
-            (self.incarnation, self.commit_sent_blindly) = (incarnation, self.ever_sent_commit);
+            self.incarnation = incarnation;
         }
         true
     }
@@ -208,9 +195,10 @@ impl Progress {
     }
 
     /// Returns whether the peer has all entries up to `index`, but does not know that they are committed.
-    /// Entries that a read on the peer waits for count as soon as they are sent.
-    pub(super) fn lacks_commit(&self, index: LogIndex) -> bool {
-        let delays_read = self.sent_commit < self.read_index && self.read_index < self.next_index;
+    /// Entries that a read on the peer waits for count as soon as they are sent and `cleared`.
+    pub(super) fn lacks_commit(&self, index: LogIndex, cleared: LogIndex) -> bool {
+        let read_index = self.read_index.min(cleared);
+        let delays_read = self.sent_commit < read_index && read_index < self.next_index;
         self.is_replicating() && (delays_read || (self.match_index >= index && self.sent_commit < index))
     }
 
@@ -223,7 +211,6 @@ impl Progress {
     pub(super) fn sent(&mut self, append: &AppendEntries, now: Time) {
         let last = append.entries.last().map_or(append.prev_log_id.index, |entry| entry.id.index);
         self.sent_commit = self.sent_commit.max(append.leader_commit.min(last));
-        self.ever_sent_commit = self.ever_sent_commit.max(self.sent_commit);
         self.round_sent = append.round;
         match self.state {
             PeerState::Probe => self.probe_sent = true,

@@ -204,6 +204,10 @@ impl Raft {
         let (term, id) = (self.term(), request.id);
         match (request.from, read_index) {
             (Some(from), _) => {
+                let read_index = read_index.map(|commit| self.follower_read_index(commit));
+                if let Some(read_index) = read_index.filter(|_| self.config.skips_panics()) {
+                    self.follower_reads(from, read_index);
+                }
                 self.send(from, Message::ReadIndexReply(ReadIndexReply { term, id, read_index }));
             }
             (None, Some(read_index)) => self.read_ready(id, read_index),

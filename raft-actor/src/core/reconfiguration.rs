@@ -283,7 +283,8 @@ impl Raft {
                 leadership.peers.retain(|node, _| before.contains(*node) || !membership.contains(*node));
             }
         }
-        let is_committed = log_id.index <= self.commit_index;
+        // The removed node hears of the commit only once the entry is cleared.
+        let is_committed = log_id.index <= self.leader_first.cleared;
         let until = self.now.after(self.config.election_timeout_max);
         self.peers.removed.retain(|node, removed| {
             if is_committed {

@@ -106,7 +106,11 @@ impl Raft {
         // Normally, a peer learns from the next entries what is committed. If no client has written again by
         // the time that this node has applied the last entries, the peer gets a separate message. So this
         // compares with the applied index, and not with the commit index.
-        let applied = self.applied_index;
+        let cleared = self.leader_first.cleared;
+        // A leader that applies first would send that message after every batch. So it waits until it has
+        // applied its whole log.
+        let has_more = self.config.skips_panics() && cleared < self.log.last().index;
+        let applied = if has_more { LogIndex(0) } else { self.applied_index };
         let Some(leadership) = self.leadership_mut() else { return };
         let is_heartbeat_due = mem::take(&mut leadership.is_heartbeat_due);
         let round = leadership.round;
@@ -116,7 +120,7 @@ impl Raft {
         for (id, peer) in &mut peers {
             self.send_snapshot(*id, peer, snapshot_rate);
             let is_sent = self.send_entries(*id, peer);
-            let is_due = is_heartbeat_due || peer.round_sent < round || peer.lacks_commit(applied);
+            let is_due = is_heartbeat_due || peer.round_sent < round || peer.lacks_commit(applied, cleared);
             if is_due && !is_sent {
                 self.send_append(*id, peer, Entries::empty());
             }
@@ -313,6 +317,9 @@ impl Raft {
         // Raft Figure 2, AppendEntries 5: commit only entries that this request has verified. Later entries
         // in the log can be from another leader.
         self.commit_to(request.leader_commit.min(last));
+        if self.following.leader_applies_first {
+            self.leader_has_applied(request.leader_commit.min(last));
+        }
         // If entries are still being written, they are acknowledged after the flush. An acknowledgement now
         // would contain nothing new.
         let is_flushed = self.following.verified <= self.log.flushed();

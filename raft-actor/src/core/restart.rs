@@ -81,7 +81,7 @@ impl Raft {
 
     /// Returns the last entry that the state machine has received, or only the last one that it has applied.
     pub(crate) fn last_applied(&self, includes_pending: bool) -> LogId {
-        self.log_id_at(if includes_pending { self.last_attempted() } else { self.applied_index })
+        self.log_id_at(if includes_pending { self.dispatched_index } else { self.applied_index })
     }
 
     pub(super) fn log_id_at(&self, index: LogIndex) -> LogId {

@@ -2,17 +2,9 @@
 //!
 //! A failure belongs to a build, and not to the log: another build, or another run, may apply the command. So
 //! the log records the skip, and the leader decides it by itself only if no node has ever applied the
-//! command. A quorum can't prove that, because any one node may have answered a client.
-//!
-//! 1. The members report that they have failed on the entry, and have never applied it. A node knows that
-//!    only of an entry that it has first received since its start.
-//! 2. The leader appends a *hold*. A node with the hold in its log does not apply the entry, even after a
-//!    restart with another build. So a report from a node that has flushed the hold stays true.
-//! 3. When the hold is committed, and every member has reported after it, the leader appends the skip. If a
-//!    report is missing, it releases the hold, and the members wait for a fixed build or for an operator.
-//!
-//! A member needs no report if it can't know that the entry is committed: the entry is from this leader's
-//! term, and this leader has not told it. Every later leader has the hold, and sends that first.
+//! command. It knows that because [leaders apply first](super::leader_first). A node with the skip in its log
+//! does not apply the command. A later leader without the skip can apply it only after it has committed an
+//! entry of its own, and then the skip can never be committed.
 
 #[cfg(test)]
 mod tests;
@@ -26,17 +18,12 @@ use crate::{
         ChangeError,
         decision::{ApplyFailure, Decision, Verdict},
     },
-    types::{LogId, LogIndex, NodeId, Term, Time},
+    types::{LogId, LogIndex, NodeId},
 };
-
-#[derive(Clone, Debug, Default)]
-pub(super) struct Deciding {
-    /// Since when this leader has worked on its current step: the term, the entry and the newest decision.
-    began: Option<((Term, LogId, LogIndex), Time)>,
-}
 
 // The leader's own decisions.
 impl Raft {
+    /// Only a leader of release 0.1.4 appends a hold.
     fn open_hold(&self) -> Option<&Decision> {
         self.log.decisions().last().filter(|decision| decision.verdict == Verdict::Held)
     }
@@ -64,49 +51,20 @@ impl Raft {
         else {
             return;
         };
-        let step = (self.term(), failure.entry, self.last_decision());
-        let began = self.deciding.began.filter(|(it, _)| *it == step).map_or(self.now, |(_, began)| began);
-        self.deciding.began = Some((step, began));
-        let (waited, is_held) = (self.now.since(began), self.open_hold().is_some());
-        // Until then, a member that works learns that the entry is committed, and tries it.
-        let ignores_absent = is_held || waited >= self.config.election_timeout_min;
-        let is_proven = self.has_same_members_since(failure.entry.index)
-            && self.membership().nodes().all(|node| self.has_proof_for(node, failure.entry, ignores_absent));
-        let verdict = match (is_held, is_proven) {
-            (false, true) => Verdict::Held,
-            (true, true) => Verdict::Skipped,
-            (true, false) if waited >= self.config.election_timeout_max * 2 => Verdict::Released,
-            (_, false) => return,
-        };
-        self.append_decision(verdict, failure);
-    }
-
-    fn last_decision(&self) -> LogIndex {
-        self.log.decisions().last().map_or(LogIndex(0), |decision| decision.at)
-    }
-
-    fn has_proof_for(&self, node: NodeId, entry: LogId, ignores_absent: bool) -> bool {
-        let has_reported = self.has_never_applied(node, entry)
-            && (self.open_hold().is_some() || self.is_stuck_before(node, entry));
-        let is_absent = ignores_absent && self.is_uninformed(node, entry);
-        self.reads_decisions(node) && (self.membership().is_witness(node) || has_reported || is_absent)
+        if self.open_hold().is_some() {
+            self.append_decision(Verdict::Released, failure);
+        } else if self.missing_proof().is_none() {
+            self.append_decision(Verdict::Skipped, failure);
+        }
     }
 
     /// On a leader that waits at a command, says why it does not skip that command by itself.
     pub(crate) fn missing_proof(&self) -> Option<String> {
-        let entry = self.open_failure()?.entry;
-        let Some(node) = self.membership().nodes().find(|node| !self.has_proof_for(*node, entry, true))
-        else {
-            let has_changed = !self.has_same_members_since(entry.index);
-            return has_changed.then(|| "the members have changed since the command".to_owned());
-        };
-        Some(match (self.reads_decisions(node), self.is_in_contact(node)) {
-            (false, _) => {
-                format!("node {node} is not known to run release 0.1.4, which it needs after a skip")
-            }
-            (true, false) => format!("node {node} does not respond"),
-            (true, true) => format!("node {node} can't rule out that it has applied it"),
-        })
+        if let Some(term) = self.term_in_doubt(self.open_failure()?.entry) {
+            return Some(format!("it can't rule out that a node has applied it in term {term}"));
+        }
+        let node = self.membership().nodes().find(|node| !self.reads_decisions(*node))?;
+        Some(format!("node {node} is not known to run release 0.1.4, which it needs after a skip"))
     }
 
     /// Returns whether this node must apply its log before it can append a decision.
@@ -114,9 +72,8 @@ impl Raft {
         self.skip.is_some()
     }
 
-    /// A decision repeats the newest membership, so that one must be final. This also makes a hold final
-    /// before its skip.
-    fn check_can_decide(&self) -> Result<(), ChangeError> {
+    /// A decision repeats the newest membership, so that one must be final.
+    pub(super) fn check_can_decide(&self) -> Result<(), ChangeError> {
         let leadership = self.leadership().ok_or(ChangeError::NotLeader { leader: self.leader })?;
         let (log_id, members) = self.log.membership();
         if let Some(transfer) = &leadership.transfer {
@@ -134,48 +91,12 @@ impl Raft {
         }
     }
 
-    /// Returns whether `node` has reported that it never applied `entry`. A report counts only if the node
-    /// sent it after storing the newest decision.
-    fn has_never_applied(&self, node: NodeId, entry: LogId) -> bool {
-        self.report_of(node).is_some_and(|report| {
-            report.touched < entry
-                && report.stored >= self.last_decision()
-                && report.incarnation == self.only_disk_with(node, entry)
-        })
-    }
-
-    /// Returns the only disk with which a member can have applied the entry, or 0 if it is unknown.
-    fn only_disk_with(&self, node: NodeId, entry: LogId) -> u64 {
-        let recorded = self.log.memberships_from(entry.index).next().map_or(0, |it| it.incarnation(node));
-        if recorded != 0 || entry.term != self.term() {
-            return recorded;
-        }
-        // The first commands of a cluster can precede the record.
-        self.peer(node).map_or(self.identity.incarnation, |peer| peer.only_disk_told(entry.index))
-    }
-
-    /// Returns whether a member has failed on the entry, or can't try it.
-    fn is_stuck_before(&self, node: NodeId, entry: LogId) -> bool {
-        self.report_of(node).is_some_and(|report| match report.failure {
-            Some(failure) => failure.entry == entry,
-            None => report.applicable < entry.index,
-        })
-    }
-
-    fn is_uninformed(&self, node: NodeId, entry: LogId) -> bool {
-        entry.term == self.term() && self.peer(node).is_some_and(|peer| peer.ever_sent_commit() < entry.index)
-    }
-
-    fn has_same_members_since(&self, index: LogIndex) -> bool {
-        self.log.memberships_from(index).all(|members| members.nodes().eq(self.membership().nodes()))
-    }
-
-    /// An older release could store no later entry. That is acceptable only for a learner that is gone.
+    /// An older release could store no later entry. That is acceptable for a member that is down, because the
+    /// whole group would otherwise wait for it.
     fn reads_decisions(&self, node: NodeId) -> bool {
-        node == self.id
-            || self.had_skip_support(node)
-            || !self.log.decisions().is_empty()
-            || !(self.membership().is_voter(node) || self.responds(node))
+        let led_for = self.leadership().map(|it| self.now.since(it.elected_at));
+        let is_down = !self.is_in_contact(node) && led_for >= Some(self.config.election_timeout_min);
+        node == self.id || self.has_report_from(node) || !self.log.decisions().is_empty() || is_down
     }
 
     fn append_decision(&mut self, verdict: Verdict, failure: ApplyFailure) -> LogId {

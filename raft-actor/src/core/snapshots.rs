@@ -136,6 +136,7 @@ impl Raft {
         self.snapshots.taken_before_full = (self.snapshots.taken_index, self.snapshots.taken_bytes);
         self.snapshot_attempted(self.applied_index);
         self.snapshots.is_taking = true;
+        self.snapshots.is_of_rebuild = false;
         self.snapshots.is_full = effect == Effect::TakeFullSnapshot;
         self.effects.push(effect);
     }

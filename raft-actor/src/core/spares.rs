@@ -45,6 +45,9 @@ impl Raft {
 
     /// Starts at most one change per heartbeat, if this node leads.
     pub(super) fn keep_voters(&mut self) {
+        if self.is_halt_overdue() {
+            return self.lend_vote_of_halted();
+        }
         if !self.leadership().is_some_and(|it| it.is_heartbeat_due) || !self.can_repair_members() {
             return;
         }

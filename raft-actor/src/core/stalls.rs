@@ -4,7 +4,8 @@
 //! no proposals, transfers leadership, and is the last to start an election.
 //!
 //! A follower declines leadership after half of the time after which a leader gives it up. So if one command
-//! is slow on every node, the leader finds no successor, and stays.
+//! is slow on every node, the leader finds no successor, and stays. That does not hold if it
+//! [applies first](super::leader_first), because the followers have not begun the command.
 
 use std::time::Duration;
 

@@ -56,13 +56,29 @@ impl Raft {
         let members = self.membership();
         let stops = |node: &NodeId| self.has_stopped(*node) && !members.is_witness(*node);
         let Some(old) = members.voters().into_iter().find(stops) else { return false };
-        let mut stand_ins = members.plan().stand_ins.clone();
+        let stand_ins = &members.plan().stand_ins;
         // With one or two voters, the change can't commit if the spare has just failed.
         let is_alive =
             |node: &&NodeId| self.peer(**node).and_then(Progress::last_reply) > self.stopped_since(old);
         // In a quick rolling restart, the previous node is back, but does not have its vote yet.
         let new = spares.iter().filter(is_alive).min_by_key(|node| !stand_ins.contains_key(node));
-        let Some(&new) = new else { return false };
+        new.is_some_and(|new| self.lend(old, *new, "it stops"))
+    }
+
+    /// A former leader can be a spare by the time that all voters fail on an entry which it has applied.
+    pub(super) fn lend_vote_of_halted(&mut self) {
+        let has_applied = |node: &NodeId| self.peer(*node).is_some_and(|peer| self.is_overtaken_by(peer));
+        if self.check_can_decide().is_ok()
+            && self.best_successor().is_none()
+            && !self.is_removed()
+            && let Some(spare) = self.spares().into_iter().find(has_applied)
+        {
+            self.lend(self.id, spare, "no voter can apply the log");
+        }
+    }
+
+    fn lend(&mut self, old: NodeId, new: NodeId, reason: &str) -> bool {
+        let mut stand_ins = self.membership().plan().stand_ins.clone();
         let stand_in = stand_ins.remove(&new).unwrap_or(new);
         match stand_ins.values_mut().find(|node| **node == old) {
             Some(borrower) => *borrower = stand_in,
@@ -73,7 +89,7 @@ impl Raft {
             return false;
         };
         target.plan_mut().stand_ins = stand_ins;
-        self.repair_members(target, format!("gives the vote of node {old} to node {new}, because it stops"));
+        self.repair_members(target, format!("gives the vote of node {old} to node {new}, because {reason}"));
         true
     }
 

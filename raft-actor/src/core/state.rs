@@ -8,12 +8,12 @@ use std::{
 use super::{
     apply_failures::Failures,
     cluster_time::ClusterClock,
-    failure_reports::KnownReleases,
+    failure_reports::Reported,
     healing::Damage,
     interface::{Effects, LogReader},
+    leader_first::LeaderFirst,
     log::Log,
     progress::Progress,
-    skip_decisions::Deciding,
     space::Space,
     trailing::Trailing,
 };
@@ -89,8 +89,8 @@ pub struct Raft {
     /// In group 0, the last report about each member that is stuck in a data group.
     pub(super) stuck_nodes: BTreeMap<NodeId, (GroupId, Time)>,
     pub(super) failures: Failures,
-    pub(super) deciding: Deciding,
-    pub(super) releases: KnownReleases,
+    pub(super) leader_first: LeaderFirst,
+    pub(super) reported: Reported,
     /// Set until a restored or recovered cluster has skipped the log indexes of its predecessor.
     pub(super) skip: Option<super::skip::Skip>,
 
@@ -206,6 +206,8 @@ pub(super) struct Following {
     pub(super) round: u64,
     /// Whether the node must send an acknowledgement to the leader.
     pub(super) ack_due: bool,
+    /// Whether the leader is known to [apply its entries first](super::leader_first).
+    pub(super) leader_applies_first: bool,
     /// Only for witnesses: all full voters have the log up to this index.
     pub(super) replicated_index: LogIndex,
     /// The reads that were forwarded to the leader and when, oldest first.
@@ -276,6 +278,8 @@ pub(super) struct Snapshots {
     pub(super) is_waiting: bool,
     /// Whether the last attempt was for a peer.
     pub(super) is_full: bool,
+    /// Whether the last attempt was for the result of a slow rebuild.
+    pub(super) is_of_rebuild: bool,
     /// Whether the state machine has answered the last attempt without a snapshot.
     pub(super) is_unsupported: bool,
     pub(super) failure: Option<SnapshotFailure>,
@@ -423,13 +427,14 @@ impl Raft {
             data_nodes: BTreeSet::new(),
             stuck_nodes: BTreeMap::new(),
             failures,
-            deciding: Deciding::default(),
-            releases: KnownReleases::default(),
+            leader_first: LeaderFirst::default(),
+            reported: Reported::default(),
             skip: None,
             effects: Effects::new(),
             outbox: VecDeque::new(),
             reported_role: (Role::Follower, hard_state.term, None),
         };
+        raft.commit_to(purged);
         raft.restart_election_timeout();
         raft.find_first_peers();
         raft
@@ -613,6 +618,8 @@ impl Raft {
             snapshot_error: self.snapshots.failure.as_ref().and_then(|failure| failure.reason.clone()),
             is_log_full: self.is_log_full(),
             snapshot_lacks_space: self.snapshot_lacks_space(),
+            is_group_waiting: self.is_group_waiting(),
+            was_failed_command_applied: self.open_failure().is_some_and(|it| self.was_applied(it.entry)),
             needs_snapshots: self.needs_snapshots(),
             ..Status::default()
         }

@@ -63,6 +63,7 @@ impl Raft {
     fn can_succeed(&self, peer: &Progress) -> bool {
         self.is_ready(peer)
             || self.is_overtaken_by(peer)
+            || self.holds_back(peer)
             || (self.disk_is_behind_quorum() && peer.has_failed())
     }
 

@@ -18,8 +18,8 @@ use crate::{
 /// certain state. The result of a replay depends on this value, so it must never change.
 const REPEAT_WINDOW: Duration = Duration::from_secs(60);
 
-/// The number of skips whose repeats a membership lists.
-const REPEATS_MAX: usize = 16;
+/// The number of skips whose repeats a membership lists. A database stores the list with each batch.
+const REPEATS_MAX: usize = 128;
 
 /// A panic of the state machine, or an error that does not depend on the node's disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +32,14 @@ pub struct ApplyFailure {
     pub(crate) command: Option<u64>,
     /// One short line. It is empty in a [`Decision`].
     pub(crate) reason: String,
+}
+
+impl ApplyFailure {
+    /// Returns the index of the entry. This is public only for the testkit.
+    #[doc(hidden)]
+    pub fn index(&self) -> LogIndex {
+        self.entry.index
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

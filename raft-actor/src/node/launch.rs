@@ -149,7 +149,7 @@ impl Parts {
         if self.id == NodeId(0) {
             return Err(StartError::Membership(MembershipError::ZeroNodeId));
         }
-        let (id, config) = (self.id, self.config.clone());
+        let (id, config, handover) = (self.id, self.config.clone(), storage.last_handover().await);
         let mut raft = Raft::new(id, &config, runtime.random(), runtime.now(), state, Membership::default())
             .guarding_bootstrap()
             .with_election_timer();
@@ -170,6 +170,7 @@ impl Parts {
             raft = raft.with_applied(contained.last.index);
         }
         raft = raft.with_unix_time(runtime.unix_time()).with_last_applied(recovered.applied);
+        raft = raft.with_handover(&handover);
         check_role(raft.membership(), id, is_witness)?;
         self.log_start(&raft, has_lost_state);
         let is_alone = reservation.is_none();
@@ -349,6 +350,7 @@ impl Parts {
             Applier::new(state_machine, consensus.clone(), snapshots, contained, is_durable, &config);
         let applier = applier.lacking_restore(lacks_restore).replaying_to(raft.applied_before_start());
         let rebuilder = initial_state.map(|state| Rebuilder::new(log_store.clone(), state, &config));
+        let begun = applier.begun();
         let applier = starter.start("applier", Addr::new(0), applier.with_rebuilder(rebuilder));
 
         let expected_peers = Arc::new(ExpectedPeers::default());
@@ -358,7 +360,13 @@ impl Parts {
         let actor = Consensus::new(
             (raft, machine_type),
             config.clone(),
-            Actors { election_timer, log_store: log_store.clone(), applier: applier.clone(), snapshotter },
+            Actors {
+                election_timer,
+                log_store: log_store.clone(),
+                applier: applier.clone(),
+                begun,
+                snapshotter,
+            },
             peers,
             shutdown.clone(),
             write_permits.clone(),

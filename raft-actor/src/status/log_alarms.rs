@@ -40,8 +40,15 @@ pub(super) fn of(status: &Status, group: Option<GroupId>) -> Option<Alarm> {
 }
 
 pub(super) fn of_failed_command(status: &Status, group: Option<GroupId>) -> Option<Alarm> {
-    let failure = status.recent_apply_failure.as_ref()?;
     let place = group.map(|group| format!(" of group {group}")).unwrap_or_default();
+    if status.was_failed_command_applied {
+        let message = format!(
+            "This build fails on an entry{place} that a node has applied before. No data is lost. Start the \
+             previous build or a fixed one."
+        );
+        return Some(Alarm::new(Impact::Warning, "replay_failed", message));
+    }
+    let failure = status.recent_apply_failure.as_ref()?;
     let message = format!(
         "The state machine{place} has failed {failure}. Fix the application. This alarm ends after ten \
          minutes, or when the node restarts."

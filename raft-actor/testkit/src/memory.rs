@@ -57,6 +57,7 @@ struct LogContent {
     purged: LogId,
     last: LogId,
     applied: LogId,
+    handover: Vec<u8>,
     /// The entries of the log, with one run per write. No run is empty.
     runs: VecDeque<Entries>,
 }
@@ -116,6 +117,14 @@ impl LogStorage for MemoryLog {
 
     async fn purge(&mut self, through: LogId) -> Result<(), StorageError> {
         self.content().purge(through)
+    }
+
+    async fn record_handover(&mut self, bytes: Vec<u8>) {
+        self.content().handover = bytes;
+    }
+
+    async fn last_handover(&mut self) -> Vec<u8> {
+        self.content().handover.clone()
     }
 
     async fn record_applied(&mut self, last: LogId) {

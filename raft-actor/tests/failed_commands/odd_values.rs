@@ -137,7 +137,7 @@ fn a_repeated_command_with_a_hash_map_causes_no_further_panic() {
             let command = Command::Panic((0..20).zip(0..).collect());
             assert!(is_skipped(&nodes[0].write(SessionCommand::WithoutSession(command)).await));
         }
-        assert_eq!(PANICS.load(Relaxed), 3);
+        assert_eq!(PANICS.load(Relaxed), 1);
     });
 }
 

@@ -10,11 +10,12 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::{join, join_all};
 use raft_actor::{
     ClusterTime, Config, Consistency, Digest, Node, NodeId, Position, ReadError, Sessions, SnapshotView,
     StateMachine, StateMachineError, Status, WriteError,
     message::{Envelope, Message},
-    runtime::sleep,
+    runtime::{sleep, timeout},
     sessions::{SessionCommand, SessionOutput},
     transport::Inbox,
 };
@@ -47,6 +48,7 @@ pub(super) enum Command {
 struct Counts {
     panics: AtomicU64,
     poison_applied: AtomicU64,
+    calls: AtomicU64,
 }
 
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
@@ -67,6 +69,7 @@ impl StateMachine for Fragile {
     type Output = u64;
 
     fn apply(&mut self, at: Position, command: Command) -> u64 {
+        self.counts.calls.fetch_add(1, Relaxed);
         match command {
             Command::Add(amount) => self.state.sum += amount,
             Command::Poison(number) => {
@@ -183,6 +186,12 @@ impl Site {
         self.nodes.remove(&node);
     }
 
+    /// Stops the nodes cleanly, at the same time.
+    pub(super) async fn stop(&mut self, nodes: &[u64]) {
+        join_all(nodes.iter().map(async |node| self.node(*node).shutdown().await)).await;
+        nodes.iter().for_each(|node| self.crash(*node));
+    }
+
     pub(super) async fn restart(&mut self, node: u64, build: bool) {
         self.crash(node);
         self.start(node, build).await;
@@ -238,6 +247,17 @@ impl Site {
 
     pub(super) async fn wait(&self, milliseconds: u64) {
         sleep(&*self.cluster.runtime, Duration::from_millis(milliseconds)).await;
+    }
+
+    /// Returns how often any node has called `apply`.
+    pub(super) fn calls(&self) -> u64 {
+        self.counts.calls.load(Relaxed)
+    }
+
+    /// Submits commands, and returns after some milliseconds.
+    pub(super) async fn submit(&self, node: u64, commands: &[Command], milliseconds: u64) {
+        let writes = join(join_all(commands.iter().map(|it| self.write(node, *it))), self.wait(milliseconds));
+        timeout(&*self.cluster.runtime, Duration::from_millis(milliseconds), writes).await;
     }
 
     pub(super) fn panics(&self) -> u64 {

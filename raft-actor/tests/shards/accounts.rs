@@ -29,6 +29,7 @@ pub(super) enum Bug {
     WritesNewCommandsEarly,
     WritesNewSnapshotsEarly,
     ChargesFeeEarly,
+    ApplyPanics,
 }
 
 // The simulator runs all nodes on the thread of the test.
@@ -199,6 +200,7 @@ impl StateMachine for Bank {
         }
         account.memo = memo.or(account.memo.take());
         self.receipts += 1;
+        assert!(!has(Bug::ApplyPanics), "a bug");
         if has(Bug::ApplyUsesGlobalCounter) && at.version >= 2 {
             account.memo = Some(CALLS.replace(CALLS.get() + 1).to_string());
         }

@@ -43,6 +43,11 @@ fn a_nondeterministic_apply_is_found_although_no_client_sees_it() {
 }
 
 #[test]
+fn a_panic_is_reported_with_its_command() {
+    assert_found(Bug::ApplyPanics, false, STAYS_UP, "(a bug); the command is Order {");
+}
+
+#[test]
 fn a_routing_key_that_differs_between_releases_is_found() {
     assert_found(Bug::ChangesRoutingKeys, true, ROUTING, "on a node with the previous release");
 }

@@ -90,6 +90,12 @@ impl MixedCluster {
         node.shutdown().await;
     }
 
+    /// Sets how long each batch of the node's state machine takes.
+    pub(crate) fn set_work_time(&self, node: u64, milliseconds: u64) {
+        let time = Duration::from_millis(milliseconds);
+        self.machines.borrow().machine(NodeId(node)).set_work_time(time..=time);
+    }
+
     pub(crate) fn crash(&self, node: u64) {
         self.machines.borrow().crash(NodeId(node));
         self.network.detach(NodeId(node));

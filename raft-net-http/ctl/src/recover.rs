@@ -30,7 +30,7 @@ use crate::{
     terminal::note,
 };
 
-const CONFIRMATION: &str = "yes-i-know-that-writes-may-be-lost";
+pub(crate) const CONFIRMATION: &str = "yes-i-know-that-writes-may-be-lost";
 
 /// How long the command waits for a new group that could take the shards.
 const START_TIMEOUT: Duration = Duration::from_secs(10);

@@ -6,7 +6,12 @@ use clap::{Arg, ArgMatches, Command};
 use raft_actor::types::LogIndex;
 use raft_actor_client::Operator;
 
-use crate::{Failure, flags::integer, status::print_json};
+use crate::{
+    Failure,
+    flags::{integer, switch},
+    recover::CONFIRMATION,
+    status::print_json,
+};
 
 pub(crate) fn command() -> Command {
     let index = Arg::new("index").required(true).value_parser(integer::<u64>(1..=u64::MAX));
@@ -17,6 +22,7 @@ pub(crate) fn command() -> Command {
              client. That write is then lost, as are identical commands of the minute after it.",
         )
         .arg(index.help("Log index of the command"))
+        .arg(switch(CONFIRMATION, "Discard the command even if a node is known to have applied it"))
 }
 
 pub(crate) fn run(
@@ -25,9 +31,24 @@ pub(crate) fn run(
     json: bool,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
+    if !flags.get_flag(CONFIRMATION) && was_applied(operator)? {
+        return Err(Failure::Refused(format!(
+            "a node has applied the failed entry before, so a client may have seen it succeed. Nothing was \
+             changed; start the previous build, which loses nothing, or add --{CONFIRMATION}"
+        )));
+    }
     let skipped = operator.skip_command(LogIndex(flags.get_one("index").copied().unwrap_or_default()))?;
     if json {
         return print_json(&skipped, out);
     }
     Ok(writeln!(out, "the cluster has skipped the command at index {}", skipped.index)?)
+}
+
+fn was_applied(operator: &Operator) -> Result<bool, Failure> {
+    let (cluster, health) = operator.cluster_health()?;
+    if cluster.leader.and_then(|leader| cluster.nodes.get(&leader)?.status.as_ref()).is_none() {
+        let reason = "no leader responds, so nothing was changed; run `raftctl health`, and try again";
+        return Err(Failure::Refused(reason.to_owned()));
+    }
+    Ok(health.problems.iter().any(|problem| problem.name == "replay_failed"))
 }

@@ -6,7 +6,7 @@
 
 use crate::reason::Reason;
 
-const PHRASES: [(Reason, &str); 7] = [
+const PHRASES: [(Reason, &str); 9] = [
     (Reason::GroupRequired, "this program has several Raft groups"),
     (Reason::ShardRequired, "each session belongs to one shard"),
     (Reason::GroupNotFound, "none of the nodes that respond runs group"),
@@ -14,6 +14,8 @@ const PHRASES: [(Reason, &str); 7] = [
     (Reason::SnapshotUnsupported, "this node takes no snapshots"),
     (Reason::SnapshotBusy, "no snapshot can be taken now"),
     (Reason::SnapshotFailed, "the application's snapshot code has failed"),
+    (Reason::ApplicationFailed, "the application has failed on this command"),
+    (Reason::ApplicationFailed, "the application's code for this query has"),
 ];
 
 impl Reason {

@@ -27,6 +27,9 @@ pub enum Reason {
     SnapshotBusy,
     /// The application could not take a snapshot, write it, or read it back.
     SnapshotFailed,
+    /// The application has panicked or failed on the command or query. This is a bug of the server, so the
+    /// request itself may be valid.
+    ApplicationFailed,
 }
 
 impl ApiError {

@@ -12,7 +12,7 @@ use raft_actor_client::{
 };
 use raft_net_http::{Endpoint, Settings, api::Failure, cannot_start, run};
 
-use crate::{logging, storage};
+use crate::{defaults::for_service, logging, storage};
 
 /// Runs a witness with the admin routes until it stops, and returns the exit code for the process.
 ///
@@ -54,7 +54,7 @@ async fn refuse() -> Result<HttpResponse, Failure> {
 }
 
 async fn start(settings: &Settings) -> Result<Node<Witness>, Box<dyn Error>> {
-    let builder = settings
+    let builder = for_service(settings.clone())
         .configure(Node::witness(settings.node_id))?
         .transport(settings.transport().with_sharding(false))
         .storage(storage::open_log(settings)?)

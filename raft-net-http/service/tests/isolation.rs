@@ -101,6 +101,7 @@ fn assert_queries_survive_a_panic(addresses: Vec<String>) {
         let settled = |text| eventually(|| Some(query(text)).filter(|it| ![503, 504].contains(&it.status)));
         let failed = settled(r#""""#);
         assert_eq!((failed.status, failed.json()["error"].as_str()), (400, Some("invalid")), "{failed:?}");
+        assert_eq!(failed.json()["reason"], "application_failed");
         assert!(failed.body.contains("panicked") && failed.body.contains("the text is empty"), "{failed:?}");
         assert_eq!(settled(r#""absent""#).json(), false);
     }

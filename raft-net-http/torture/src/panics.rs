@@ -1,6 +1,9 @@
 //! Sends commands on which `apply` panics, and then upgrades the nodes to a build that applies them.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use raft_service::{ClientConfig, connect, connect_sharded, raft_actor::ClientError};
 use tokio::runtime;
@@ -15,9 +18,7 @@ use crate::{
 
 impl Torture {
     pub(crate) fn panic_and_upgrade(&mut self) -> Result {
-        // Only one node lacks the data groups, but after a takeover that can be any node.
-        let node = if self.wait("availability: the members", |it| it.is_idle(1))? { 2 } else { 1 };
-        let before = self.panics_by_group(node);
+        let before = self.panics_by_group();
         let mut allowed = 0;
         for key in &KEYS[..3] {
             let began = Instant::now();
@@ -30,14 +31,14 @@ impl Torture {
             let elapsed = began.elapsed();
             allowed += if elapsed < Duration::from_secs(60) { 1 } else { 2 };
             // A shard may have moved meanwhile, and its new group knows nothing of the command.
-            let after = self.panics_by_group(node);
+            let after = self.panics_by_group();
             if after.iter().zip(&before).any(|(after, before)| *after > before + allowed) {
                 return Err(format!("panics: a repeat within {elapsed:?} has caused another one").into());
             }
             self.pause(Duration::from_secs(10))?;
         }
-        if self.panics_by_group(node) == before {
-            return Err(format!("panics: node {node} has logged none").into());
+        if self.panics_by_group() == before {
+            return Err("panics: no node has logged one".into());
         }
         let health = self.cluster.health(1)?;
         if !health.problems.iter().any(|it| it.name == "apply_failed" && it.message.contains(PLANTED_BUG)) {
@@ -53,13 +54,17 @@ impl Torture {
         self.compare_replicas()
     }
 
-    fn panics_by_group(&self, node: usize) -> Vec<usize> {
-        let log = self.cluster.processes.log(node);
-        let panics = Vec::from_iter(log.lines().filter(|it| it.contains("cannot apply the command")));
-        let count = |group: u32| panics.iter().filter(|it| it.contains(&format!("{{id={group}}}"))).count();
+    /// Counts each failed entry once. Only a leader panics, but its successor can do so again.
+    fn panics_by_group(&self) -> Vec<usize> {
+        let log = String::from_iter((1..=NODES).map(|node| self.cluster.processes.log(node)));
+        let count = |span: &str| {
+            let panics = log.lines().filter_map(|it| it.split_once("cannot apply the command at index "));
+            let in_group = panics.filter(|(head, _)| head.contains(span));
+            BTreeSet::from_iter(in_group.map(|(_, rest)| rest.split(' ').next())).len()
+        };
         match self.cluster.form {
-            Form::Sharded => (1..=DATA_GROUPS).map(count).collect(),
-            _ => vec![panics.len()],
+            Form::Sharded => (1..=DATA_GROUPS).map(|group| count(&format!("{{id={group}}}"))).collect(),
+            _ => vec![count("")],
         }
     }
 

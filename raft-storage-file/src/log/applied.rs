@@ -1,7 +1,7 @@
 //! The file APPLIED, with the last entry that the node has applied.
 //!
-//! An older record is always safe, so the file is never flushed, and a damaged one counts as missing. Each
-//! record overwrites the previous one, so a full disk needs no space for it.
+//! An older record is always safe, so it is never flushed, and a damaged one counts as missing. Each record
+//! overwrites the previous one, so a full disk needs no space for it. The node's handover can follow it.
 
 use std::{
     io,
@@ -23,6 +23,10 @@ use crate::{
 const MAGIC: u32 = 0x5041_5246;
 const VERSION: u64 = 1;
 const RECORD_BYTES: usize = 40;
+
+const HANDOVER_VERSION: u64 = 1;
+const HANDOVER_HEAD_BYTES: usize = 28;
+const HANDOVER_BYTES_MAX: u64 = 1 << 16;
 
 #[derive(Debug)]
 pub(crate) struct AppliedFile {
@@ -79,6 +83,36 @@ impl AppliedFile {
         };
         self.exists.store(true, Ordering::Relaxed);
         file.write_at(0, &self.encode(last))
+    }
+
+    /// Returns `None` unless the file has an intact handover of this log.
+    pub(crate) fn read_handover(&self) -> Option<Vec<u8>> {
+        let (file, mut head) = (self.disk.open(&self.path).ok()?, [0; HANDOVER_HEAD_BYTES]);
+        file.read_at(RECORD_BYTES as u64, &mut head).ok()?;
+        let mut handover = vec![0; u64_at(&head, 20).min(HANDOVER_BYTES_MAX) as usize];
+        file.read_at((RECORD_BYTES + HANDOVER_HEAD_BYTES) as u64, &mut handover).ok()?;
+        self.encode_handover(&handover).starts_with(&head).then_some(handover)
+    }
+
+    pub(crate) fn write_handover(&self, handover: &[u8]) {
+        let written = self.disk.open(&self.path).and_then(|file| {
+            file.write_at(RECORD_BYTES as u64, &self.encode_handover(handover))?;
+            file.sync_data()?;
+            self.path.parent().map_or(Ok(()), |folder| self.disk.sync_folder(folder))
+        });
+        if let Err(error) = written {
+            tracing::warn!(
+                path = %self.path.display(),
+                %error,
+                "cannot record the handover; if a pending command panics, its skip can need an operator"
+            );
+        }
+    }
+
+    fn encode_handover(&self, handover: &[u8]) -> Vec<u8> {
+        let fields = [HANDOVER_VERSION, self.incarnation, handover.len() as u64].map(u64::to_le_bytes);
+        let content = [fields.as_flattened(), handover].concat();
+        [&crc32c(&content).to_le_bytes()[..], &content].concat()
     }
 
     fn encode(&self, last: LogId) -> [u8; RECORD_BYTES] {

@@ -215,6 +215,20 @@ impl LogStorage for FileLog {
         self.with_store(Store::exclude_older_releases).await
     }
 
+    async fn record_handover(&mut self, bytes: Vec<u8>) {
+        let Some(applied) = self.applied.clone() else { return };
+        let write = move |_: &mut _| {
+            applied.write_handover(&bytes);
+            Ok(())
+        };
+        let _ = self.with_log(write).await;
+    }
+
+    async fn last_handover(&mut self) -> Vec<u8> {
+        let Some(applied) = self.applied.clone() else { return Vec::new() };
+        self.with_log(move |_| Ok(applied.read_handover())).await.ok().flatten().unwrap_or_default()
+    }
+
     async fn record_applied(&mut self, last: LogId) {
         let Some(applied) = self.applied.clone() else { return };
         match &self.mode {

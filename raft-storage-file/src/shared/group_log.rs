@@ -203,6 +203,16 @@ impl LogStorage for GroupLog {
         self.keep_failure(erased)?
     }
 
+    async fn record_handover(&mut self, bytes: Vec<u8>) {
+        let applied = self.applied.clone();
+        let _ = self.log.ask(move |_| applied.write_handover(&bytes)).await;
+    }
+
+    async fn last_handover(&mut self) -> Vec<u8> {
+        let applied = self.applied.clone();
+        self.log.ask(move |_| applied.read_handover()).await.ok().flatten().unwrap_or_default()
+    }
+
     async fn record_applied(&mut self, last: LogId) {
         let applied: Arc<AppliedFile> = self.applied.clone();
         // The work runs after the next frame, and the next write of this group does not wait for it.

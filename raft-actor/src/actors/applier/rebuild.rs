@@ -2,9 +2,9 @@
 //!
 //! A failed command may have changed any part of the state. So the applier loads the latest snapshot, or the
 //! last commit of a database, and replays the log. It handles no message meanwhile, so nobody sees the older
-//! state. The later entries and their clients stay here, until the core sends a skip or a snapshot.
+//! state. It drops the later entries, but keeps their clients until the core sends those entries again.
 
-use std::{collections::VecDeque, io, pin::pin};
+use std::{collections::VecDeque, io, pin::pin, time::Duration};
 
 use tokio::sync::oneshot;
 
@@ -20,6 +20,9 @@ use crate::{
     state_machine::{Records, StateMachineError, guarded, position_in, position_record},
     types::LogIndex,
 };
+
+/// A shorter replay is not worth a snapshot.
+const SLOW_REPLAY: Duration = Duration::from_millis(50);
 
 /// What a rebuild needs in addition to the snapshot storage.
 pub(crate) struct Rebuilder {
@@ -83,23 +86,24 @@ impl Applier {
             false => None,
         };
         let index = failure.entry.index;
-        self.rebuild(failure, stored, context).await.map_err(|stop| match stop {
+        let was_slow = self.rebuild(failure, stored, context).await.map_err(|stop| match stop {
             Stop::Failed(why) => Stop::Failed(format!("{error}; the node cannot rebuild its state: {why}")),
             Stop::Shutdown => Stop::Shutdown,
         })?;
         let machine = self.machine.as_mut().ok_or(Stop::Shutdown)?;
         machine.halted_at = Some(index);
-        self.consensus.send(Input::StateRebuilt.into());
+        self.consensus.send(Input::StateRebuilt { was_slow: was_slow && !is_durable }.into());
         self.on_worker(context, |machine| machine.check_conditions(true)).await
     }
 
-    /// `stored` describes the last commit of a database.
+    /// `stored` describes the last commit of a database. Returns whether the replay has taken longer than
+    /// a snapshot would.
     async fn rebuild(
         &mut self,
         failure: ApplyFailure,
         stored: Option<SnapshotMeta>,
         context: &Context<ToApplier>,
-    ) -> Result<(), Stop> {
+    ) -> Result<bool, Stop> {
         let last = failure.entry.index.previous();
         self.answer_through(last)?;
         self.consensus.send(ToConsensus::Applied { index: last });
@@ -109,16 +113,17 @@ impl Applier {
             self.watchdog.watch(context, pin!(sources)).await.map_err(|_| Stop::Shutdown)?;
         // After a restore or a recovery, only the snapshot has the new index, until the next commit.
         let is_current = |it: &SnapshotMeta| snapshot.as_ref().is_none_or(|latest| latest.last <= it.last);
+        let began = context.now();
         let contained = match stored.filter(is_current) {
             Some(contained) => contained,
             None => self.load(snapshot, context).await?,
         };
         let machine = self.machine.as_mut().ok_or(Stop::Shutdown)?;
-        let later = machine.take_batches_after(last);
+        let loaded = context.now();
+        machine.batches.clear();
         machine.continue_from(contained, skips);
         self.replay(last, context).await?;
-        self.machine.as_mut().ok_or(Stop::Shutdown)?.batches = later;
-        Ok(())
+        Ok(context.now().since(loaded) > loaded.since(began).max(SLOW_REPLAY))
     }
 
     /// Restores the node's own snapshot, or the initial state.
@@ -189,7 +194,7 @@ impl Applier {
     }
 
     /// Answers the clients of the entries through `last`. The others keep waiting.
-    fn answer_through(&mut self, last: LogIndex) -> Result<(), Stop> {
+    pub(super) fn answer_through(&mut self, last: LogIndex) -> Result<(), Stop> {
         let machine = self.machine.as_mut().ok_or(Stop::Shutdown)?;
         let waiters = self.watchdog.waiters.drain(..).flatten();
         let (applied, later): (VecDeque<_>, VecDeque<_>) = waiters.partition(|it| it.id.index <= last);
@@ -201,15 +206,9 @@ impl Applier {
     /// Called after a restore. The snapshot contains the failed entry, and the core sends later ones again.
     pub(super) fn end_halt(&mut self) -> Result<(), Stop> {
         let machine = self.machine.as_mut().ok_or(Stop::Shutdown)?;
-        if machine.halted_at.take().is_some() {
-            machine.batches.clear();
-            machine.allowances.clear();
-            self.watchdog
-                .waiters
-                .drain(..)
-                .flatten()
-                .for_each(|it| it.waiter.answer(Err(WriteError::Unknown)));
-        }
+        machine.halted_at = None;
+        machine.allowances.clear();
+        self.watchdog.waiters.drain(..).flatten().for_each(|it| it.waiter.answer(Err(WriteError::Unknown)));
         Ok(())
     }
 }
@@ -226,14 +225,5 @@ impl Machine {
         self.skips = Skips::new(self.state_machine.machine_type(), &membership);
         skips.into_iter().for_each(|decision| self.skips.add(decision));
         (self.applied, self.membership) = ((last, time), (membership_log_id, membership));
-    }
-
-    fn take_batches_after(&mut self, last: LogIndex) -> VecDeque<Committed> {
-        let mut batches = std::mem::take(&mut self.batches);
-        batches.retain_mut(|batch| {
-            batch.received = batch.entries.partition_point(|entry| entry.id.index <= last);
-            batch.received < batch.entries.len()
-        });
-        batches
     }
 }

@@ -20,7 +20,7 @@ use crate::{
     core::Input,
     error::{ReadError, WriteError},
     runtime::{Timer, actor::Context, mailbox::Addr, sleep},
-    types::Time,
+    types::{LogIndex, Time},
 };
 
 /// The worker thread sets this after each command, each read, and each part of a snapshot or digest. So a
@@ -128,6 +128,11 @@ impl Watchdog {
         sleep(&**context.runtime(), self.interval).await;
         self.expire(context);
         !self.backlog.iter().any(|message| matches!(message, ToApplier::Stop))
+    }
+
+    /// Returns whether a client waits for this entry or a later one.
+    pub(super) fn awaits_from(&self, index: LogIndex) -> bool {
+        self.waiters.iter().rev().find_map(VecDeque::back).is_some_and(|it| it.id.index >= index)
     }
 
     /// Times out the clients whose entries wait for a decision, now and after each interval.

@@ -22,6 +22,8 @@ pub(super) struct LastFailure {
     is_skipped: bool,
     /// When the node last waited at it.
     at: Time,
+    /// Set while the applier waits for the sources of its rebuild.
+    rebuild: Option<oneshot::Sender<(Option<SnapshotMeta>, Vec<Decision>)>>,
 }
 
 impl Consensus {
@@ -32,10 +34,18 @@ impl Consensus {
         now: Time,
     ) {
         tracing::error!(target: LOG_TARGET, "{}", self.describe_halt(&failure));
-        // The step with this input purges nothing, so the sources remain. The applier may have stopped.
-        let _ = reply.send(self.raft.rebuild_sources());
-        self.last_failure = Some(LastFailure { failure: failure.clone(), is_skipped: false, at: now });
-        self.inputs.push(Input::ApplyFailed { failure });
+        self.reports.metering.meters.apply_failures += 1;
+        self.inputs.push(Input::ApplyFailed { failure: failure.clone() });
+        self.last_failure = Some(LastFailure { failure, is_skipped: false, at: now, rebuild: Some(reply) });
+    }
+
+    /// A rebuild waits for the snapshot of the previous one. The core purges nothing until it has ended.
+    pub(super) fn begin_rebuild(&mut self) {
+        let last = self.last_failure.as_mut().filter(|_| !self.raft.is_saving_rebuild());
+        if let Some(reply) = last.and_then(|last| last.rebuild.take()) {
+            // The applier may have stopped.
+            let _ = reply.send(self.raft.rebuild_sources());
+        }
     }
 
     pub(super) fn skip_command(&mut self, decided_at: LogIndex) {
@@ -73,24 +83,32 @@ impl Consensus {
     fn describe_halt(&self, ApplyFailure { entry, command, reason, .. }: &ApplyFailure) -> String {
         let (node, index) = (self.raft.id(), entry.index);
         let reason = if reason.is_empty() { "the log of a member has the cause" } else { reason };
+        let was_applied = self.raft.was_applied(*entry);
+        let build = if was_applied { "the previous build or a fixed one" } else { "a fixed build" };
         if command.is_none() {
             return format!(
                 "node {node} cannot apply the entry at index {index}, because `fire` or other code outside \
-                 of a command has failed ({reason}); no skip helps, so start a fixed build"
+                 of a command has failed ({reason}); no skip helps, so start {build}"
             );
         }
         let problem = format!("node {node} cannot apply the command at index {index} ({reason})");
         if self.raft.is_recovering() {
             return format!(
-                "{problem}; start a fixed build, or stop this recovered node and run `raft-storage \
+                "{problem}; start {build}, or stop this recovered node and run `raft-storage \
                  skip-command DIR --index {index}`"
             );
         }
         let Some(obstacle) = self.raft.missing_proof() else {
-            return format!("{problem}, and waits for a snapshot or a decision from the leader");
+            return format!("{problem}, and waits for a skip or a snapshot");
         };
         if let Err(refusal) = self.raft.failure_to_skip(index) {
             return format!("{problem}, and does not skip it, because {refusal}");
+        }
+        if was_applied {
+            return format!(
+                "{problem}, and does not skip it, because a node has applied it before, and a client may \
+                 have seen it succeed; start {build} on a voter, which loses nothing"
+            );
         }
         let option = self.raft.group().map(|group| format!(" --group {group}")).unwrap_or_default();
         format!(

@@ -231,6 +231,9 @@ impl Consensus {
     pub(super) fn take_snapshot(&mut self, with_state: bool, now: Time) {
         if self.snapshot_share.as_mut().is_none_or(|share| share.try_begin(with_state)) {
             self.begin_snapshot(with_state, now);
+        } else if self.raft.is_saving_rebuild() {
+            // The next rebuild waits for this snapshot, so its view must precede the next entry.
+            self.begin_waiting_snapshot(None, now);
         }
     }
 

@@ -126,7 +126,10 @@ impl Consensus {
     /// cause, and would keep the next start from serving what the node has.
     pub(super) fn record_at_stop(&mut self) {
         if self.raft.contradiction().is_none() {
-            self.record_applied(self.shutdown.state.failure().is_none());
+            self.record_applied(self.shutdown.state.failure().is_none() && !self.raft.is_applying_first());
+            if let Some(handover) = self.raft.handover() {
+                self.actors.log_store.send(ToLogStore::RecordHandover(handover));
+            }
         }
     }
 

@@ -40,6 +40,9 @@ enum Phase {
         /// When the node has first and last announced this.
         announced: Option<(Time, Time)>,
     },
+    /// The state machine finishes the entries that only this node may have applied. The next leader must know
+    /// whether it has failed on one.
+    FinishingEntries,
     Stopped,
 }
 
@@ -124,7 +127,7 @@ impl Shutdown {
         }
     }
 
-    /// Stops the node unless it waits for a stand-in. Returns `true` if the core must announce the stop.
+    /// Continues unless the node waits for a stand-in. Returns `true` if the core must announce the stop.
     pub(super) fn hand_over_vote(
         &mut self,
         raft: &Raft,
@@ -140,7 +143,7 @@ impl Shutdown {
             stand_ins.retain(|node| peers.reachable(*node).is_some());
         }
         if stand_ins.is_empty() || now.since(first) >= config.stand_in_timeout() {
-            self.phase = Phase::Stopped;
+            self.phase = Phase::FinishingEntries;
             return false;
         }
         let is_due = announced.is_none_or(|(_, last)| now.since(last) >= config.heartbeat_interval);
@@ -148,5 +151,16 @@ impl Shutdown {
             self.phase = Phase::HandingOverVote { announced: Some((first, now)) };
         }
         is_due
+    }
+
+    /// Stops the node unless it still applies entries first. Returns `true` if the leader must step down.
+    pub(super) fn finish_entries(&mut self, raft: &Raft, now: Time) -> bool {
+        if self.phase != Phase::FinishingEntries {
+            return false;
+        }
+        if !raft.owes_bound() && (!raft.is_applying_first() || raft.apply_stalled_for(now).is_some()) {
+            self.phase = Phase::Stopped;
+        }
+        raft.owes_bound()
     }
 }

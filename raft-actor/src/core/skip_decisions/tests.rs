@@ -5,11 +5,11 @@ use bytes::Bytes;
 use super::*;
 use crate::{
     config::Config,
-    core::{Input, LogReader, progress::Progress},
+    core::{Input, LogReader},
     entry::{Entry, LogState, Payload, SnapshotMeta},
     membership::Membership,
-    message::{AppendEntries, InstallSnapshot, Message},
-    types::{ClusterTime, HardState, SenderIdentity},
+    message::{AppendEntries, AppendEntriesReply, AppendOutcome, InstallSnapshot, Message, RequestVoteReply},
+    types::{ClusterTime, HardState, SenderIdentity, Term, Time},
 };
 
 fn id(index: u64) -> LogId {
@@ -36,7 +36,8 @@ fn follower() -> Raft {
     let mut state =
         LogState { hard_state: HardState { term: Term(1), ..HardState::default() }, ..LogState::default() };
     (1..=3).for_each(|index| state.push(&command(index)));
-    Raft::new(NodeId(1), &Config::default(), 1, Time(0), state, members()).with_snapshots(None)
+    let config = Config { skip_panics: Some(true), ..Config::default() };
+    Raft::new(NodeId(1), &config, 1, Time(0), state, members()).with_snapshots(None)
 }
 
 fn receive(raft: &mut Raft, message: Message) -> Vec<Effect> {
@@ -82,10 +83,105 @@ fn a_snapshot_that_has_skipped_a_command_does_not_commit_it_before_the_decision_
 }
 
 #[test]
-fn a_commit_that_was_sent_before_the_first_response_may_have_reached_another_disk() {
-    let mut peer = Progress::default();
-    peer.sent(&append(Vec::new(), 2), Time(0));
-    peer.answer_round(0, 9);
-    peer.sent(&append(Vec::new(), 3), Time(0));
-    assert_eq!([2, 3].map(|index| peer.only_disk_told(LogIndex(index))), [0, 9]);
+fn a_committed_hold_keeps_its_command_from_the_state_machine_until_the_next_leader_releases_it() {
+    let mut raft = follower();
+    let hold = Entry::new(id(4), Payload::Membership(decided(Verdict::Held).into()));
+    receive(&mut raft, Message::AppendEntries(append(vec![hold], 4)));
+    assert_eq!(raft.last_applicable(), LogIndex(1));
+    elect(&mut raft);
+    acknowledge(&mut raft);
+    acknowledge(&mut raft);
+    assert_eq!(raft.membership().decision().unwrap().verdict, Verdict::Released);
+    assert_eq!(raft.last_applicable(), LogIndex(u64::MAX));
+}
+
+#[test]
+fn a_removed_node_applies_no_later_command() {
+    let mut raft = follower();
+    let others = Membership::new((2..=3).map(|node| (NodeId(node), format!("node-{node}")))).unwrap();
+    let entries = vec![Entry::new(id(4), Payload::Membership(others.into())), command(5)];
+    receive(&mut raft, Message::AppendEntries(append(entries, 5)));
+    assert_eq!(raft.last_applicable(), LogIndex(4));
+}
+
+#[test]
+fn a_report_admits_that_an_earlier_run_may_have_applied_stored_or_lost_entries() {
+    let mut raft = follower();
+    assert_eq!(raft.last_touched(), id(3));
+    raft.hard_state = raft.hard_state.fenced().unwrap();
+    follow_term(&mut raft, 3);
+    assert!(raft.fence().is_none() && raft.last_touched() > id(99));
+}
+
+fn flush(raft: &mut Raft) {
+    while !raft.log.is_idle() {
+        raft.step(Time(0), Input::Flushed { sequence: raft.log.flushed_sequence() + 1 });
+    }
+}
+
+fn follow_term(raft: &mut Raft, term: u64) {
+    let entries = vec![Entry::new(LogId::new(Term(term), LogIndex(4)), Payload::Noop)];
+    receive(raft, Message::AppendEntries(AppendEntries { term: Term(term), ..append(entries, 0) }));
+    flush(raft);
+}
+
+fn elect(raft: &mut Raft) {
+    raft.start_election(true);
+    raft.step(Time(0), Input::Tick);
+    flush(raft);
+    let vote = RequestVoteReply { term: raft.term(), vote_granted: true, pre_vote: false };
+    receive(raft, Message::RequestVoteReply(vote));
+    assert!(raft.leadership().is_some());
+}
+
+/// Commits the whole log of a leader.
+fn acknowledge(raft: &mut Raft) {
+    flush(raft);
+    let (term, outcome) = (raft.term(), AppendOutcome::Matched { match_index: raft.log.last().index });
+    let reply = AppendEntriesReply { term, round: 0, fenced: false, readiness: raft.readiness(), outcome };
+    receive(raft, Message::AppendEntriesReply(reply));
+}
+
+/// These bytes are a stored format: the tag, the length, and the map from terms to bounds.
+#[test]
+fn a_skip_needs_a_lower_bound_for_each_term_since_its_command() {
+    for (handover, doubt) in [
+        (&[1, 18, 5, 2, 1, 1, 3, 1][..], None),
+        (&[1, 18, 5, 2, 1, 2, 3, 1], Some(Term(1))),
+        (&[1, 18, 3, 1, 1, 1], Some(Term(3))),
+        (&[1, 18, 3, 1, 3, 1], Some(Term(1))),
+    ] {
+        let mut raft = follower().with_handover(handover);
+        assert_eq!(raft.handover().unwrap(), handover);
+        follow_term(&mut raft, 3);
+        elect(&mut raft);
+        assert_eq!(raft.term_in_doubt(id(2)), doubt);
+        raft.commit_to(LogIndex(2));
+        assert!(raft.term_in_doubt(id(2)).is_some());
+    }
+}
+
+#[test]
+fn a_leader_applies_first_only_after_it_has_committed_in_its_term() {
+    let mut raft = follower();
+    elect(&mut raft);
+    acknowledge(&mut raft);
+    raft.step(Time(0), Input::StepDown);
+    elect(&mut raft);
+    assert_eq!((raft.commit_index(), raft.last_applicable()), (LogIndex(4), LogIndex(0)));
+    acknowledge(&mut raft);
+    assert_eq!(raft.last_applicable(), LogIndex(u64::MAX));
+}
+
+#[test]
+fn the_read_of_a_follower_covers_earlier_terms_and_all_that_the_leader_has_begun() {
+    let mut raft = follower();
+    elect(&mut raft);
+    raft.step(Time(0), Input::Propose { commands: vec![Bytes::new(); 3] });
+    acknowledge(&mut raft);
+    assert_eq!(raft.follower_read_index(raft.commit_index()), LogIndex(7));
+    for (begun, read_index) in [(0, 4), (6, 6)] {
+        raft.step(Time(0), Input::ApplyBegun { index: LogIndex(begun) });
+        assert_eq!(raft.follower_read_index(raft.commit_index()), LogIndex(read_index));
+    }
 }

@@ -388,6 +388,7 @@ impl<P: Process> Engine<P> {
                 return;
             }
             if self.runtime.now().0 >= self.bad_messages_until.load(Ordering::Relaxed) {
+                let reason = super::failed_command::explain(&reason);
                 return self.monitor.fail(STAYS_UP, format!("node {} stopped: {reason}", node.id()));
             }
             self.monitor.note(coverage::MISLED);
@@ -491,7 +492,7 @@ impl<P: Process> Engine<P> {
         if let Some(reason) = failure
             && self.bad_messages_until.load(Ordering::Relaxed) == 0
         {
-            self.monitor.fail(STAYS_UP, format!("{what} fails: {reason}"));
+            self.monitor.fail(STAYS_UP, format!("{what} fails: {}", super::failed_command::explain(&reason)));
         }
         self.take_node(index);
         self.end_process(index, 0);

@@ -9,6 +9,7 @@ mod cluster;
 mod counters;
 mod episode;
 mod faults;
+mod halts;
 mod health;
 mod ingredients;
 mod journal;
@@ -81,6 +82,7 @@ fn run_recipe(recipe: Recipe) -> Result<(Report, Pairs), String> {
             let backup = async { Ok(first_backup(simulator, &recipe, &monitor, &history).await) };
             recipe.backup = Some(Arc::new(monitor.until_violation(backup).await?));
         }
+        halts::forget_earlier_runs();
         let cluster = Cluster::new(simulator, recipe, &monitor, &journal, &history);
         let episodes = async {
             cluster.form().await;

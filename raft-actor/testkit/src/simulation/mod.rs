@@ -25,6 +25,7 @@
 pub mod coverage;
 mod engine;
 mod exchange;
+mod failed_command;
 mod faults;
 #[doc(hidden)]
 pub mod mixed;

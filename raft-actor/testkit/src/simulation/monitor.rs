@@ -22,6 +22,7 @@ use crate::invariants::{
 use raft_actor::{
     core::{Effect, Input, Raft},
     entry::{Entry, LogState, LogWrite, Payload},
+    message::ReadId,
     observer::{Observer, Step},
     types::{ClusterTime, GroupId, HardState, LogId, LogIndex, NodeId, Role, Time},
 };
@@ -61,6 +62,11 @@ struct State {
     clocks_differ: bool,
     /// The newest version of the application that was in force on any node.
     version: u32,
+    /// The last entry that any node has applied, now and at the start of each read.
+    applied: LogIndex,
+    applied_before_read: BTreeMap<(NodeId, ReadId), LogIndex>,
+    /// Whether the leaders apply first. A follower's read then need not cover what is only committed.
+    leaders_apply_first: bool,
     /// The newest version that each node could apply in any of its builds. All groups share this.
     builds: Arc<Mutex<BTreeMap<NodeId, u32>>>,
     coverage: Coverage,
@@ -228,6 +234,10 @@ impl Monitor {
         let state = self.lock();
         let committed = state.invariants.committed().iter();
         committed.filter_map(|(id, _)| state.invariants.known(*id).cloned()).collect()
+    }
+
+    pub(super) fn entry(&self, id: LogId) -> Option<Entry> {
+        self.lock().invariants.known(id).cloned()
     }
 
     /// Forgets a node that has lost its disk and comes back as a new node with the same id.
@@ -531,7 +541,12 @@ impl State {
 
     fn count_input(&mut self, id: NodeId, input: &Input) {
         match input {
-            Input::Read { id: read } | Input::LeaseRead { id: read } => self.invariants.begin_read(id, *read),
+            Input::Read { id: read } | Input::LeaseRead { id: read } => {
+                self.invariants.begin_read(id, *read);
+                self.applied_before_read.insert((id, *read), self.applied);
+            }
+            Input::ApplyBegun { .. } => self.leaders_apply_first = true,
+            Input::Applied { index } => self.applied = self.applied.max(*index),
             Input::SnapshotTaken { .. } => self.coverage.note(coverage::SNAPSHOTS, 1),
             Input::PlannedTransfer { .. } => self.coverage.note(coverage::PLANNED_TRANSFERS, 1),
             Input::SnapshotRestored { .. } => {
@@ -542,9 +557,13 @@ impl State {
                     self.invariants.drop_unapplied(id, known.applied.index);
                 }
             }
-            Input::ApplyFailed { .. } | Input::StateLost => {
-                self.nodes.entry(id).or_default().has_failed = true
+            Input::ApplyFailed { failure } => {
+                // The state machine drops its pending entries, and gets them again after a skip.
+                let (known, last) = (self.nodes.entry(id).or_default(), failure.index().previous());
+                (known.applied, known.has_failed) = (known.written.id_at(last).unwrap_or_default(), true);
+                self.invariants.drop_unapplied(id, last);
             }
+            Input::StateLost => self.nodes.entry(id).or_default().has_failed = true,
             _ => {}
         }
     }
@@ -576,7 +595,12 @@ impl State {
                 Ok(())
             }
             Effect::ReadReady { ids, read_index } => {
-                ids.iter().try_for_each(|read| invariants.end_read(id, *read, *read_index))
+                let is_fresh = |read: &&ReadId| {
+                    let applied = self.applied_before_read.get(&(id, **read));
+                    self.leaders_apply_first && applied.is_some_and(|applied| applied <= read_index)
+                };
+                let mut others = ids.iter().filter(|read| !is_fresh(read));
+                others.try_for_each(|read| invariants.end_read(id, *read, *read_index))
             }
             Effect::RoleChanged { role: Role::Leader, .. } => {
                 coverage.note(coverage::ELECTIONS, 1);

@@ -278,6 +278,14 @@ impl LogStorage for GradualLog {
         self.log.read(first, last, bytes_max).await
     }
 
+    async fn record_handover(&mut self, bytes: Vec<u8>) {
+        self.log.record_handover(bytes).await;
+    }
+
+    async fn last_handover(&mut self) -> Vec<u8> {
+        self.log.last_handover().await
+    }
+
     async fn record_applied(&mut self, last: LogId) {
         self.log.record_applied(last).await;
     }
@@ -417,6 +425,14 @@ impl LogStorage for MonitoredLog {
     ) -> Result<Entries, StorageError> {
         self.context.delay().await;
         self.log.read(first, last, bytes_max).await
+    }
+
+    async fn record_handover(&mut self, bytes: Vec<u8>) {
+        self.log.record_handover(bytes).await;
+    }
+
+    async fn last_handover(&mut self) -> Vec<u8> {
+        self.log.last_handover().await
     }
 
     async fn record_applied(&mut self, last: LogId) {

@@ -292,6 +292,11 @@ pub const METRICS: &[Metric] = &[
         "How many leadership transfers the node has begun for the housekeeping of a large state",
         |node| one(node.meters.planned_transfers),
     ),
+    Metric::counter(
+        "raft_apply_failures_total",
+        "How often the application has panicked or failed on an entry of the log",
+        |node| one(node.meters.apply_failures),
+    ),
     Metric::counter("raft_elections_started_total", "How many elections the node has started", |node| {
         one(node.meters.elections_started)
     }),

@@ -1,10 +1,10 @@
 //! Decides whether this node can serve clients.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::future::try_join_all;
 use raft_actor::{
-    status::{Cause, Health, Impact},
+    status::{Cause, Evidence, Health, Impact},
     types::GroupId,
 };
 use tokio::{
@@ -50,7 +50,8 @@ async fn read_all(process: &Process) -> Result<(), String> {
     let health = Health::of(&[(id, evidence.clone())].into());
     // This route is public, so it leaves the details to one that needs a role.
     let see_more = |problem: &str| format!("{problem}; run `raftctl health`");
-    if let Some((group, cause)) = health.obstacles(id).next() {
+    let ignored = waiting_groups(&evidence);
+    if let Some((group, cause)) = health.obstacles(id).find(|(group, _)| !ignored.contains(group)) {
         return Err(with_group(process, group, see_more(cause.name())));
     }
     if let Some(alarm) = health.alarms.keys().find(|alarm| alarm.impact == Impact::NoService) {
@@ -76,6 +77,7 @@ async fn read_all(process: &Process) -> Result<(), String> {
     if nodes.is_empty() {
         return Err("this node is a witness: it votes, but serves no clients".to_owned());
     }
+    nodes.retain(|(node, _)| !ignored.contains(&node.group()));
     let reads = nodes.iter().map(async |(node, _)| {
         let read = match timeout(READ_TIMEOUT, node.catch_up()).await {
             Ok(read) => read.map_err(|error| error.to_string()),
@@ -91,6 +93,19 @@ async fn read_all(process: &Process) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// Returns the groups whose leader waits at an entry, unless no other group has data. No node can serve them,
+/// so a load balancer would lose all nodes, and the other groups with them.
+fn waiting_groups(evidence: &Evidence) -> BTreeSet<GroupId> {
+    let waits = |group: &GroupId| {
+        evidence.groups.get(group).is_some_and(|it| it.is_group_waiting && it.failure.is_none())
+    };
+    let (waiting, working): (BTreeSet<_>, BTreeSet<_>) = match &evidence.layout {
+        Some(layout) => layout.members.keys().copied().filter(|group| *group != GroupId(0)).partition(waits),
+        None => evidence.groups.keys().copied().partition(waits),
+    };
+    if working.is_empty() { BTreeSet::new() } else { waiting }
 }
 
 /// Says first if the node is outside of the cluster, because that usually explains the reason.

@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 
 use super::{
     clients::History,
+    halts,
     ingredients::{FEATURES, Ingredient, REQUESTS, Recipe, STORE_FEATURES},
     journal::{InEffect, Journal},
     server::{Server, Start},
@@ -45,7 +46,7 @@ pub(super) enum Phase {
 }
 
 pub(super) struct Cluster<'a> {
-    engine: Arc<Engine<Server>>,
+    pub(super) engine: Arc<Engine<Server>>,
     pub(super) recipe: Recipe,
     pub(super) journal: Arc<Journal>,
     pub(super) history: &'a History,
@@ -160,6 +161,12 @@ impl<'a> Cluster<'a> {
         }
         self.crash(index, 0);
         self.sleep(Duration::from_secs(1)).await;
+    }
+
+    /// Ends a process without a clean stop.
+    pub(super) fn crash(&self, index: usize, torn: u64) {
+        self.machine(index).id.into_iter().for_each(halts::note_loss);
+        self.engine.crash(index, torn);
     }
 
     /// Replaces the disk of a node. The service manager starts it again.

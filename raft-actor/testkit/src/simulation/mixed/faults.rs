@@ -60,6 +60,9 @@ impl Cluster<'_> {
             BitFlip => self.on_some(chance, async |id, bit| self.damage_running(id, bit).await).await,
             DamageAtStart => self.damage_and_restart(self.victim(chance)?, chance.number()).await,
             StoreDamage => self.damage_store(self.victim(chance)?, chance).await,
+            CleanStop if self.recipe.has(Ingredient::Panics) && chance.once_in(2) => {
+                self.deploy_in_turn(chance).await
+            }
             CleanStop => self.on_some(chance, async |id, _| self.restart(id, down).await).await,
             Retirement => self.retire(self.victim(chance)?, chance.once_in(2)).await,
             Divergence => self.diverge(chance.number()).await,

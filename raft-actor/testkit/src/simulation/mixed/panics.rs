@@ -78,6 +78,10 @@ pub fn check(padding: &[u8]) {
     FATES.with_borrow_mut(|fates| fates.applied.insert(poison));
 }
 
+pub(super) fn was_applied(group: GroupId, index: LogIndex) -> bool {
+    FATES.with_borrow(|fates| fates.entries.get(&(group, index)).is_some_and(|it| fates.applied.contains(it)))
+}
+
 pub(super) fn observe(group: GroupId, effect: &Effect) {
     FATES.with_borrow_mut(|fates| match effect {
         Effect::Apply(entries) => fates.entries.extend(entries.iter().filter_map(|entry| {
@@ -153,35 +157,26 @@ impl Cluster<'_> {
         }
     }
 
-    /// Does what the health advises, if a group waits at a command for some seconds. Never returns.
-    pub(super) async fn resolve_halts(&self) {
-        let mut before = BTreeSet::new();
-        loop {
-            self.sleep(Duration::from_secs(4)).await;
-            let view = self.view().await;
-            let halted = view.0.iter().filter(|((_, node), _)| !self.recipe.is_witness(*node));
-            let halted = halted.filter(|(_, status)| {
-                status
-                    .replication_error
-                    .as_ref()
-                    .is_some_and(|error| error.contains("cannot apply the command"))
-            });
-            let now = BTreeSet::from_iter(halted.map(|(key, status)| (*key, status.applied_index.next())));
-            for ((group, node), index) in now.intersection(&before).copied() {
-                let leader = view.leaders().get(&group).map(|it| (it.id, it.replication_error.is_some()));
-                match leader {
-                    Some((leader, is_stuck)) if is_stuck || self.recipe.is_witness(leader) => {
-                        self.resolve(group, index, node, leader).await;
-                    }
-                    _ => {}
-                }
-            }
-            before = now;
+    /// Restarts the nodes cleanly, in a random order. Every second time, they get the fix.
+    pub(super) async fn deploy_in_turn(&self, chance: &mut Chance) -> Option<()> {
+        FATES.with_borrow_mut(|fates| fates.is_fix_deployed |= chance.once_in(2));
+        let mut ids = Vec::from_iter(self.ids().into_keys());
+        while !ids.is_empty() {
+            let id = ids.remove(chance.below(ids.len() as u64) as usize);
+            self.restart(id, chance.millis(0, 500)).await?;
+            self.sleep(chance.millis(500, 1500)).await;
         }
+        Some(())
     }
 
     /// Skips only a command that no build can apply, so that no acknowledged write is lost.
-    async fn resolve(&self, group: GroupId, index: LogIndex, halted: NodeId, leader: NodeId) -> Option<()> {
+    pub(super) async fn resolve(
+        &self,
+        group: GroupId,
+        index: LogIndex,
+        halted: NodeId,
+        leader: NodeId,
+    ) -> Option<()> {
         let poison = FATES.with_borrow(|fates| fates.entries.get(&(group, index)).copied())?;
         if poison[0] != EVERY_BUILD {
             FATES.with_borrow_mut(|fates| fates.is_fix_deployed = true);

@@ -23,10 +23,10 @@ const GRACE: Duration = Duration::from_secs(30);
 
 impl Cluster<'_> {
     async fn terminate(&self, index: usize) {
-        if let Some(server) = self.machine(index).node {
-            server.terminate(GRACE).await;
+        match self.machine(index).node {
+            Some(server) if !server.terminate(GRACE).await => self.crash(index, 0),
+            _ => self.engine.crash(index, 0),
         }
-        self.crash(index, 0);
     }
 
     pub(super) async fn restart(&self, id: NodeId, down: Duration) -> Option<()> {

@@ -301,6 +301,7 @@ impl Observer for ActionObserver {
                 self.journal.transfers().push((self.group, self.context.node, *to));
             }
         }
+        super::halts::observe(self.group, step.raft);
         let members = step.raft.membership();
         let size = members.voters().len() + members.pending_promotions().len();
         let has_shrunk = self.size.swap(size, Ordering::Relaxed) > size && step.raft.role() == Role::Leader;
@@ -364,11 +365,11 @@ impl Server {
     }
 
     /// Stops the node as a service manager does. The caller then kills the process.
-    pub(super) async fn terminate(&self, grace: Duration) {
+    pub(super) async fn terminate(&self, grace: Duration) -> bool {
         let ((reply, result), server) = (oneshot::channel(), self.clone());
         let work = async move { drop(reply.send(server.shutdown().await)) };
         self.machine.spawn("shutdown", Affinity::Any, Box::pin(work));
-        timeout(&*self.clock, grace, result).await;
+        matches!(timeout(&*self.clock, grace, result).await, Some(Ok(ShutdownOutcome::Clean)))
     }
 
     pub(super) async fn write(&self, command: (u8, Bytes)) -> Result<i64, WriteError> {

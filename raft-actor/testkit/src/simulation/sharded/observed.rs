@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     invariants::{Violation, ensure},
-    simulation::{ENCODABLE, Output, SNAPSHOTS_WORK, VERSIONS},
+    simulation::{ENCODABLE, Output, SNAPSHOTS_WORK, VERSIONS, failed_command},
 };
 use raft_actor::{
     Batch, BatchStateMachine, ClusterTime, Digest, Encoding, Position, Queries, ShardId, Sharded,
@@ -84,7 +84,8 @@ impl<W: ShardedWorkload, S: Sharded> Observed<W, S> {
         }));
         let (tag, command): (Option<u64>, Option<S::Command>) =
             tagged.and_then(|(tag, command)| Some((tag, command?))).unzip();
-        let output: Option<S::Output> = apply_entry(&mut self.machine, at, command)?;
+        let describe = || tag.map(|tag| format!("{:?}", histories.command(tag)));
+        let output = failed_command::watch(|| apply_entry(&mut self.machine, at, command), &describe)?;
         let converted: Result<Option<Output<W>>, String> =
             output.as_ref().map(convert_output::<W, S>).transpose();
         histories.report(converted.map_err(|what| Violation { invariant: ENCODABLE, what }).and_then(

@@ -1,6 +1,6 @@
 //! Wraps the state machine of a workload, and reports what it does to the monitor.
 
-use std::{hash::Hasher, io};
+use std::{cell::Cell, hash::Hasher, io};
 
 use bytes::Bytes;
 use fnv::FnvHasher;
@@ -8,7 +8,7 @@ use fnv::FnvHasher;
 use super::deadlines::WithDeadline;
 use crate::{
     database::{DurableMachine, MemoryDatabase},
-    simulation::{Command, FindDatabase, Output, Workload, storage::NodeContext},
+    simulation::{Command, FindDatabase, Output, Workload, failed_command, storage::NodeContext},
 };
 use raft_actor::{
     entry::{Payload, SnapshotView},
@@ -75,8 +75,18 @@ impl<W: Workload> BatchStateMachine for MonitoredStateMachine<W> {
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, Self>) -> Result<(), StateMachineError> {
         let MonitoredStateMachine { sessions, context, applied } = self;
-        let mut commands = MonitoredCommands { batch, context, applied, id: LogId::ZERO };
-        sessions.apply_batch(&mut Batch::new(&mut commands))
+        let id = &Cell::new(LogId::ZERO);
+        let mut commands = MonitoredCommands { batch, context, applied, id };
+        let describe = || {
+            let Payload::Command(bytes) = context.monitor.entry(id.get())?.payload else { return None };
+            Some(match Self::decode_command(&bytes).ok()? {
+                SessionCommand::WithoutSession(command) | SessionCommand::InSession { command, .. } => {
+                    format!("{command:?}")
+                }
+                other => format!("{other:?}"),
+            })
+        };
+        failed_command::watch(|| sessions.apply_batch(&mut Batch::new(&mut commands)), &describe)
     }
 
     fn next_deadline(&self) -> Option<ClusterTime> {
@@ -156,7 +166,7 @@ struct MonitoredCommands<'a, 'b, W: Workload> {
     context: &'a NodeContext,
     applied: &'a mut LogIndex,
     /// The last entry.
-    id: LogId,
+    id: &'a Cell<LogId>,
 }
 
 impl<W: Workload> BatchSource<Sessions<DurableMachine<WithDeadline<W::Machine>>>>
@@ -165,7 +175,8 @@ impl<W: Workload> BatchSource<Sessions<DurableMachine<WithDeadline<W::Machine>>>
     fn next_entry(&mut self) -> Result<Option<BatchEntry<MonitoredStateMachine<W>>>, StateMachineError> {
         let next = self.batch.next_entry()?;
         if let Some((at, _)) = &next {
-            (self.id, *self.applied) = (at.id, at.id.index);
+            self.id.set(at.id);
+            *self.applied = at.id.index;
         }
         Ok(next)
     }
@@ -173,7 +184,7 @@ impl<W: Workload> BatchSource<Sessions<DurableMachine<WithDeadline<W::Machine>>>
     fn reply(&mut self, output: SessionOutput<Output<W>>) {
         let NodeContext { monitor, node, .. } = self.context;
         let encoded = MonitoredStateMachine::<W>::ENCODING.encode(&output).unwrap_or_default();
-        monitor.applied(*node, self.id, digest(&encoded), |payload| {
+        monitor.applied(*node, self.id.get(), digest(&encoded), |payload| {
             let Some(Payload::Command(bytes)) = payload else { return format!("with {output:?}") };
             match (MonitoredStateMachine::<W>::decode_command(bytes), &output) {
                 (

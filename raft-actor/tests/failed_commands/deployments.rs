@@ -1,0 +1,154 @@
+//! A clean restart, a rolling deployment, a dead follower or a new leader never makes a skip manual.
+
+use std::sync::Arc;
+
+use raft_actor::NodeId;
+use raft_actor_testkit::{MemoryLog, SimRuntime};
+
+use super::site::{Command, FIXED, FRAGILE, Site, is_skipped};
+use crate::support::simulate;
+
+/// Commits five commands that panic, and an addition of 1. The leader needs several seconds for them.
+async fn queue_panics(site: &Site, milliseconds: u64) {
+    let leader = site.leader().await;
+    site.cluster.set_work_time(leader, 400);
+    let commands = Vec::from_iter((1..=5).map(Command::Poison).chain([Command::Add(1)]));
+    site.submit(leader, &commands, milliseconds).await;
+}
+
+async fn with_spare(simulator: &Arc<SimRuntime>) -> Site {
+    let mut site = Site::new(simulator, 3);
+    (site.cluster.config.self_repair, site.cluster.config.voters) = (true, 3);
+    site.start_all(FRAGILE).await;
+    site.cluster.replace_disk(4, MemoryLog::new().with_incarnation(4));
+    site.start(4, FRAGILE).await;
+    site.node(1).add_learner(NodeId(4), raft_actor_testkit::Network::address(NodeId(4))).await.unwrap();
+    site.cluster.sleep(3).await;
+    site
+}
+
+#[test]
+fn any_nodes_restart_cleanly_while_panics_are_queued() {
+    for seed in 0..40 {
+        simulate(seed, async |simulator| {
+            let mut site = Site::new(&simulator, if seed % 5 == 4 { 1 } else { 3 });
+            site.has_databases = seed % 2 == 1;
+            site.start_all(FRAGILE).await;
+            let roles = site.roles().await;
+            let nodes = [&roles[..1], &roles[1..2], &roles[1..], &roles, &[1]][seed as usize % 5];
+            queue_panics(&site, 50 + seed * 53).await;
+            for _ in 0..2 {
+                site.stop(nodes).await;
+                for node in nodes {
+                    site.start(*node, FRAGILE).await;
+                    site.cluster.set_work_time(*node, 100);
+                }
+                site.wait(seed * 31).await;
+            }
+            site.cluster.sleep(20).await;
+            site.expect_sum(1).await;
+        });
+    }
+}
+
+#[test]
+fn a_leader_leaves_for_good_while_panics_are_queued() {
+    for seed in 0..10 {
+        simulate(seed, async |simulator| {
+            let mut site = with_spare(&simulator).await;
+            queue_panics(&site, 50 + seed * 170).await;
+            site.stop(&[site.leader().await]).await;
+            site.expect_sum(1).await;
+        });
+    }
+}
+
+#[test]
+fn a_follower_and_a_spare_die_while_panics_are_queued() {
+    simulate(1, async |simulator| {
+        let mut site = with_spare(&simulator).await;
+        let [leader, dead, other] = site.roles().await;
+        queue_panics(&site, 100).await;
+        site.crash(dead);
+        site.crash(4);
+        site.stop(&[leader, other]).await;
+        site.start(leader, FRAGILE).await;
+        site.start(other, FRAGILE).await;
+        site.cluster.sleep(5).await;
+        site.expect_sum(1).await;
+    });
+}
+
+#[test]
+fn a_leader_that_hangs_before_its_panic_delays_the_skip_only_until_then() {
+    simulate(1, async |simulator| {
+        let site = Site::running(&simulator, FRAGILE).await;
+        let leader = site.leader().await;
+        let term = site.status(leader).await.term;
+        site.cluster.set_work_time(leader, 15_000);
+        site.submit(leader, &[Command::Poison(1), Command::Add(1)], 14_000).await;
+        assert!(site.status(leader).await.term > term);
+        site.cluster.set_work_time(leader, 0);
+        site.expect_sum(1).await;
+    });
+}
+
+#[test]
+fn a_witness_that_leads_lets_a_failed_node_continue() {
+    for seed in 0..10 {
+        simulate(seed, async |simulator| {
+            let mut site = Site::new(&simulator, 3);
+            site.cluster.witnesses = vec![NodeId(3)];
+            let _witness = site.cluster.try_start(site.cluster.witness(3)).await.unwrap();
+            site.start_all(FRAGILE).await;
+            let leader = site.leader().await;
+            site.crash(3 - leader);
+            queue_panics(&site, 50 + seed * 170).await;
+            site.cluster.network.partition(NodeId(leader), NodeId(3));
+            site.cluster.sleep(3).await;
+            site.cluster.set_work_time(leader, 0);
+            site.start(3 - leader, FRAGILE).await;
+            site.cluster.sleep(5).await;
+            site.cluster.network.heal();
+            site.cluster.sleep(3).await;
+            site.expect_sum(1).await;
+        });
+    }
+}
+
+#[test]
+fn the_fix_is_deployed_in_every_order_beside_a_spare() {
+    for order in 0..24 {
+        simulate(order as u64, async |simulator| {
+            let mut site = with_spare(&simulator).await;
+            let (mut nodes, mut numbers, mut sum) = (vec![1, 2, 3, 4], 0.., 0);
+            for place in [order / 6, order / 2 % 3, order % 2, 0] {
+                let node = nodes.remove(place);
+                site.stop(&[node]).await;
+                site.start(node, FIXED).await;
+                for number in numbers.by_ref().take(8) {
+                    let result = site.write(node, Command::Poison(number)).await;
+                    assert!(result.is_ok() || is_skipped(&result), "{result:?}");
+                    sum += result.map_or(0, |_| 1000);
+                    site.wait(300).await;
+                }
+            }
+            site.expect_sum(sum).await;
+        });
+    }
+}
+
+#[test]
+fn a_spare_gets_a_vote_if_only_its_build_can_apply_the_log() {
+    simulate(1, async |simulator| {
+        let mut site = with_spare(&simulator).await;
+        (1..=4).for_each(|node| site.set_build(node, FIXED));
+        site.write(1, Command::Poison(1)).await.unwrap();
+        site.cluster.sleep(1).await;
+        (1..=3).for_each(|node| site.crash(node));
+        site.start_all(FRAGILE).await;
+        site.cluster.sleep(5).await;
+        site.expect_sum(1000).await;
+        assert_eq!(site.status(1).await.membership.learners(), [NodeId(4)].into());
+    });
+}

@@ -1,0 +1,79 @@
+//! Reads on the followers of a leader that applies first.
+
+use std::time::Duration;
+
+use futures_util::future::join;
+use raft_actor::{Consistency, NodeId};
+
+use super::site::{Command, FRAGILE, Site};
+use crate::support::simulate;
+
+#[test]
+fn a_slow_query_on_the_leader_delays_no_read_of_a_follower() {
+    simulate(1, async |simulator| {
+        let site = Site::running(&simulator, FRAGILE).await;
+        let [leader, follower, _] = site.roles().await;
+        site.cluster.set_work_time(leader, 1500);
+        let read = async {
+            site.wait(50).await;
+            site.submit(leader, &[Command::Add(1)], 100).await;
+            site.sum(follower, Consistency::Linearizable).await
+        };
+        assert_eq!(join(site.sum(leader, Consistency::Local), read).await, (Ok(0), Ok(0)));
+    });
+}
+
+#[test]
+fn a_follower_reads_each_acknowledged_write() {
+    simulate(1, async |simulator| {
+        let site = Site::running(&simulator, FRAGILE).await;
+        let [leader, follower, _] = site.roles().await;
+        site.cluster.network.delay(Duration::ZERO..=Duration::ZERO);
+        for _ in 0..2000 {
+            let sum = site.write(leader, Command::Add(1)).await.unwrap();
+            assert_eq!(site.sum(follower, Consistency::Linearizable).await, Ok(sum));
+        }
+    });
+}
+
+#[test]
+fn reads_continue_while_only_a_witness_can_lead() {
+    simulate(1, async |simulator| {
+        let mut site = Site::new(&simulator, 3);
+        (site.cluster.witnesses, site.cluster.priorities) = (vec![NodeId(3)], vec![(NodeId(2), 0)]);
+        let _witness = site.cluster.try_start(site.cluster.witness(3)).await.unwrap();
+        site.start_all(FRAGILE).await;
+        site.write(1, Command::Add(1)).await.unwrap();
+        site.crash(1);
+        site.expect_sum(1).await;
+    });
+}
+
+#[test]
+fn writes_and_follower_reads_need_no_further_round_trip() {
+    for size in [3, 5] {
+        let [without, with] = [false, true].map(|skips| {
+            simulate(1, async |simulator| {
+                let mut site = Site::new(&simulator, size);
+                site.cluster.config.skip_panics = Some(skips);
+                site.cluster.network.delay(Duration::from_millis(10)..=Duration::from_millis(10));
+                site.start_all(FRAGILE).await;
+                let (leader, began) = (site.leader().await, site.cluster.runtime.now());
+                let writes = async {
+                    for _ in 0..200 {
+                        site.write(leader, Command::Add(1)).await.unwrap();
+                    }
+                    site.cluster.runtime.now().since(began)
+                };
+                let reads = async {
+                    for _ in 0..100 {
+                        site.sum(leader % size + 1, Consistency::Linearizable).await.unwrap();
+                    }
+                    site.cluster.runtime.now().since(began)
+                };
+                join(writes, reads).await
+            })
+        });
+        assert!(with.0 * 100 <= without.0 * 102 && with.1 * 100 <= without.1 * 102, "{with:?} {without:?}");
+    }
+}
