@@ -504,7 +504,7 @@ impl Consensus {
             self.inputs.push(Input::Stopping);
             self.step(now);
         }
-        while self.shutdown.finish_entries(&self.raft, now) {
+        while self.shutdown.finish_entries(&self.raft, &self.config, now) {
             self.inputs.push(Input::StepDown);
             self.step(now);
         }

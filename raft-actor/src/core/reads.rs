@@ -3,7 +3,8 @@
 //! The result of a read request is a *read index*: the leader's commit index at the start of a heartbeat
 //! round that began after the request. The leader returns the read index when a quorum has answered that
 //! round. These answers prove that this node was still the leader. Reads that arrive during a round share the
-//! next one. On a slow network, that round begins before the earlier ones end.
+//! next one. On a slow network, that round begins before the earlier ones end. A leader that
+//! [applies first](super::leader_first) can give a follower a lower index.
 //!
 //! # A request as its own confirmation
 //!
@@ -26,7 +27,7 @@
 //! # Reads with a staleness bound
 //!
 //! A read index is as old as the request for it. If the latest read index is recent enough for the read's
-//! staleness bound, the read reuses it. The read then sees everything that was committed when that index was
+//! staleness bound, the read reuses it. The read then sees every write that had succeeded when that index was
 //! requested. Only this node's own clock matters, so message delays have no effect.
 
 use std::{mem, time::Duration};
@@ -140,7 +141,7 @@ impl Raft {
         }
     }
 
-    /// Remembers the latest read index. It covers every entry that was committed when it was requested.
+    /// Remembers the latest read index. It covers every write that had succeeded when it was requested.
     fn keep_read_index(&mut self, requested: Time, read_index: LogIndex) {
         if self.latest_read_index.is_none_or(|(latest, _)| latest <= requested) {
             self.latest_read_index = Some((requested, read_index));

@@ -94,6 +94,23 @@ fn a_leader_that_hangs_before_its_panic_delays_the_skip_only_until_then() {
 }
 
 #[test]
+fn a_leader_stops_cleanly_during_a_slow_command_before_a_panic() {
+    for (seed, size) in (0..6).zip([1, 3].into_iter().cycle()) {
+        simulate(seed, async |simulator| {
+            let mut site = Site::new(&simulator, size);
+            site.start_all(FRAGILE).await;
+            let leader = site.leader().await;
+            site.cluster.set_work_time(leader, 9000);
+            site.submit(leader, &[Command::Add(1), Command::Poison(1)], 100).await;
+            site.cluster.set_work_time(leader, 0);
+            site.stop(&[leader]).await;
+            site.start(leader, FRAGILE).await;
+            site.expect_sum(1).await;
+        });
+    }
+}
+
+#[test]
 fn a_witness_that_leads_lets_a_failed_node_continue() {
     for seed in 0..10 {
         simulate(seed, async |simulator| {

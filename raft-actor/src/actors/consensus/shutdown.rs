@@ -19,15 +19,14 @@ pub(super) struct Shutdown {
     pub(super) state: Arc<ShutdownState>,
     pub(super) barrier: Barrier,
     phase: Phase,
+    began: Time,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Running,
     /// The node rejects new writes, and completes those in progress.
-    FinishingWrites {
-        since: Time,
-    },
+    FinishingWrites,
     TransferringLeadership {
         until: Time,
     },
@@ -50,7 +49,7 @@ const HAND_OVER_VOTE: Phase = Phase::HandingOverVote { announced: None };
 
 impl Shutdown {
     pub(super) fn new(state: Arc<ShutdownState>) -> Shutdown {
-        Shutdown { state, barrier: Barrier::default(), phase: Phase::Running }
+        Shutdown { state, barrier: Barrier::default(), phase: Phase::Running, began: Time(0) }
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -63,7 +62,7 @@ impl Shutdown {
 
     pub(super) fn begin(&mut self, now: Time) {
         if self.is_running() {
-            self.phase = Phase::FinishingWrites { since: now };
+            (self.phase, self.began) = (Phase::FinishingWrites, now);
         }
     }
 
@@ -83,7 +82,7 @@ impl Shutdown {
         awaits_successor: bool,
         now: Time,
     ) -> bool {
-        let Phase::FinishingWrites { since } = self.phase else { return false };
+        let Phase::FinishingWrites = self.phase else { return false };
         clients.forwarding.reject_waiting();
         // Wait for the applier as well: it answers clients, and needs the replicators to answer those of
         // other nodes.
@@ -98,7 +97,7 @@ impl Shutdown {
             true => config.final_apply_timeout(),
             false => config.election_timeout_max,
         };
-        let is_over = (is_finished && !awaits_successor) || now >= since.after(limit);
+        let is_over = (is_finished && !awaits_successor) || now >= self.began.after(limit);
         if is_over {
             self.phase = Phase::TransferringLeadership { until: now.after(config.election_timeout_max) };
         }
@@ -154,11 +153,13 @@ impl Shutdown {
     }
 
     /// Stops the node unless it still applies entries first. Returns `true` if the leader must step down.
-    pub(super) fn finish_entries(&mut self, raft: &Raft, now: Time) -> bool {
+    pub(super) fn finish_entries(&mut self, raft: &Raft, config: &Config, now: Time) -> bool {
         if self.phase != Phase::FinishingEntries {
             return false;
         }
-        if !raft.owes_bound() && (!raft.is_applying_first() || raft.apply_stalled_for(now).is_some()) {
+        // The shutdown waits this long for the applier in any case.
+        let limit = config.shutdown_timeout.saturating_add(config.election_timeout_max);
+        if !raft.owes_bound() && (!raft.is_applying_first() || now.since(self.began) >= limit) {
             self.phase = Phase::Stopped;
         }
         raft.owes_bound()

@@ -32,7 +32,7 @@ pub enum Consistency {
     /// [`Config::clock_drift_percent_max`](crate::Config::clock_drift_percent_max). On a follower, or without
     /// a lease, it is the same as [`Linearizable`](Consistency::Linearizable).
     Lease,
-    /// The state is at most this old: it includes every write that was committed at least this long before
+    /// The state is at most this old: it includes every write that succeeded at least this long before
     /// the read began.
     ///
     /// If this node has confirmed another read within this time, it answers immediately, without contacting

@@ -154,7 +154,8 @@ impl Recipe {
         let has_panics =
             if has_changes { seed.is_multiple_of(7) } else { store.is_none() || seed.is_multiple_of(4) };
         if seed >= FIRST_SEED_WITH_PANICS && has_panics {
-            drawn.extend([Ingredient::Panics, Ingredient::CleanStop]);
+            drawn.insert(Ingredient::Panics);
+            drawn.extend((seed % 3 != 1).then_some(Ingredient::CleanStop));
             drawn.retain(|it| ![Ingredient::BitFlip, Ingredient::DamageAtStart].contains(it));
         }
         if !drawn.contains(&Ingredient::SelfRepair) {
