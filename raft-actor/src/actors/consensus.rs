@@ -170,7 +170,6 @@ impl Actor for Consensus {
                 self.check_clients(now);
                 self.step(now);
             }
-            self.begin_rebuild();
             self.follow_applied(now);
             self.continue_shutdown(now);
             self.peers.rejections.follow(&self.raft, now);
@@ -185,6 +184,7 @@ impl Actor for Consensus {
             self.shutdown.state.set_final_status(self.status(now));
             context.stop();
         } else {
+            self.begin_rebuild();
             self.set_timers(now, context);
         }
     }
