@@ -51,8 +51,10 @@ mod as_root {
         assert_eq!(small.put("old", 1).0, 200);
         small.disks.iter().for_each(SmallDisk::fill);
         let says_why = |(_, body): &(u16, Value)| body.to_string().contains("No space left on device");
+        // Only one such write fits into the first segment. Smaller ones can fill it up to its reserve, which
+        // lasts for fewer elections than the restart can need.
         let (status, _) =
-            wait_for(TIMEOUT, "a rejected write", || Some(small.put("new", 200_000)).filter(says_why));
+            wait_for(TIMEOUT, "a rejected write", || Some(small.put("new", 600_000)).filter(says_why));
         assert_eq!(status, 503);
         assert!(raftctl(&small.cluster, "health").is_err());
         let backup = format!("backup save {}", small.cluster.path("backup").display());
