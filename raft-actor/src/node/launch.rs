@@ -357,21 +357,10 @@ impl Parts {
         let start_replicator = starter.clone().replicators(id, transport, is_alone);
         let addresses = (self.members.into_iter().collect(), self.process_address);
         let peers = Peers::new(start_replicator, addresses, expected_peers.clone(), &raft, &config);
-        let actor = Consensus::new(
-            (raft, machine_type),
-            config.clone(),
-            Actors {
-                election_timer,
-                log_store: log_store.clone(),
-                applier: applier.clone(),
-                begun,
-                snapshotter,
-            },
-            peers,
-            shutdown.clone(),
-            write_permits.clone(),
-            runtime.random() as u32,
-        );
+        let (to_log, to_applier) = (log_store.clone(), applier.clone());
+        let actors = Actors { election_timer, log_store: to_log, applier: to_applier, begun, snapshotter };
+        let (core, permits, run) = ((raft, machine_type), write_permits.clone(), runtime.random() as u32);
+        let actor = Consensus::new(core, config.clone(), actors, peers, shutdown.clone(), permits, run);
         let share: Option<SnapshotShare> = (self.groups.as_ref()).map(|groups| {
             SnapshotShare::new(groups.snapshot_limits.clone(), runtime.clone(), consensus.clone())
         });
