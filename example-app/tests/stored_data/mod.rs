@@ -3,6 +3,7 @@
 mod database;
 mod encodings;
 mod first_layout;
+mod handover;
 mod later_versions;
 mod machines;
 mod orders;
@@ -18,7 +19,7 @@ use std::{collections::BTreeMap, fs, path::Path};
 use crc_fast::CrcAlgorithm;
 use tempfile::TempDir;
 
-const CHECKSUMS: [(&str, u32); 23] = [
+const CHECKSUMS: [(&str, u32); 24] = [
     ("fifth-plain", 0xb2b9_147d),
     ("fifth-shards", 0x0f8b_f72f),
     ("fifth-size", 0x1b0e_e419),
@@ -36,6 +37,7 @@ const CHECKSUMS: [(&str, u32); 23] = [
     ("second-shards", 0x458d_1cbe),
     ("second-store", 0xb829_83e3),
     ("service", 0x624a_c593),
+    ("sixth-handover", 0x6e3c_79ca),
     ("third-continued-store", 0x90bb_941d),
     ("third-later-versions", 0x3463_0166),
     ("third-restored-shards", 0xea9c_854f),
