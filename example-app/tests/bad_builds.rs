@@ -117,6 +117,16 @@ fn the_skip_of_an_applied_command_needs_consent() {
 }
 
 #[test]
+fn a_skip_waits_for_a_leader() {
+    let mut cluster = plain();
+    write_until(&cluster, r#""good""#, "200 OK");
+    (1..=3).for_each(|node| cluster.kill(node));
+    (1..=3).for_each(|node| cluster.restart(node));
+    let refusal = raftctl(&cluster, &["skip", "1"]);
+    assert!(refusal.contains("does not wait at a failed command"), "{refusal}");
+}
+
+#[test]
 fn the_nodes_stay_ready_while_one_data_group_waits_and_another_works() {
     for (groups, status) in [(2, " 200 "), (1, " 503 ")] {
         let cluster = Cluster::start(async move |settings| {

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// How long a command repeats a request that the cluster can't carry out yet.
-const TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the command in `arguments`, which begin with the name of the program.
 ///

@@ -1,6 +1,10 @@
 //! The command `skip`.
 
-use std::io::Write;
+use std::{
+    io::Write,
+    thread,
+    time::{Duration, Instant},
+};
 
 use clap::{Arg, ArgMatches, Command};
 use raft_actor::types::LogIndex;
@@ -8,10 +12,13 @@ use raft_actor_client::Operator;
 
 use crate::{
     Failure,
+    commands::TIMEOUT,
     flags::{integer, switch},
     recover::CONFIRMATION,
     status::print_json,
 };
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) fn command() -> Command {
     let index = Arg::new("index").required(true).value_parser(integer::<u64>(1..=u64::MAX));
@@ -44,11 +51,16 @@ pub(crate) fn run(
     Ok(writeln!(out, "the cluster has skipped the command at index {}", skipped.index)?)
 }
 
+/// Waits for a leader, because only its status shows what the other nodes have applied.
 fn was_applied(operator: &Operator) -> Result<bool, Failure> {
-    let (cluster, health) = operator.cluster_health()?;
-    if cluster.leader.and_then(|leader| cluster.nodes.get(&leader)?.status.as_ref()).is_none() {
-        let reason = "no leader responds, so nothing was changed; run `raftctl health`, and try again";
-        return Err(Failure::Refused(reason.to_owned()));
+    let began = Instant::now();
+    while began.elapsed() < TIMEOUT {
+        let (cluster, health) = operator.cluster_health()?;
+        if cluster.leader.and_then(|leader| cluster.nodes.get(&leader)?.status.as_ref()).is_some() {
+            return Ok(health.problems.iter().any(|problem| problem.name == "replay_failed"));
+        }
+        thread::sleep(RETRY_INTERVAL);
     }
-    Ok(health.problems.iter().any(|problem| problem.name == "replay_failed"))
+    let reason = "no leader responds, so nothing was changed; run `raftctl health`, and try again";
+    Err(Failure::Refused(reason.to_owned()))
 }
