@@ -472,6 +472,11 @@ impl Consensus {
     /// for a connection to it.
     fn check_clients(&mut self, now: Time) {
         self.next_check = now.after(self.config.heartbeat_interval);
+        if self.config.skips_panics() {
+            self.clients
+                .reads
+                .follow_commit(self.raft.commit_index(), now.after(self.config.request_timeout));
+        }
         self.clients.expire(self.reports.storage.log_full(), &self.raft, now);
         self.check_halt(now);
         self.reports.check_state_machine(&self.raft, now);

@@ -24,6 +24,23 @@ fn a_slow_query_on_the_leader_delays_no_read_of_a_follower() {
 }
 
 #[test]
+fn the_read_of_a_follower_outlasts_a_slow_command_on_both_nodes() {
+    simulate(1, async |simulator| {
+        let site = Site::running(&simulator, FRAGILE).await;
+        let [leader, follower, _] = site.roles().await;
+        site.cluster.set_work_time(follower, 3000);
+        site.cluster.set_work_time(leader, 3000);
+        site.submit(leader, &[Command::Add(1)], 200).await;
+        site.cluster.set_work_time(leader, 0);
+        let speed_up = async {
+            site.wait(4000).await;
+            site.cluster.set_work_time(follower, 0);
+        };
+        assert_eq!(join(site.sum(follower, Consistency::Linearizable), speed_up).await.0, Ok(1));
+    });
+}
+
+#[test]
 fn a_follower_reads_each_acknowledged_write() {
     simulate(1, async |simulator| {
         let site = Site::running(&simulator, FRAGILE).await;

@@ -17,6 +17,8 @@ const WAIT_TOGETHER: Duration = Duration::from_millis(20);
 /// Reads that share a read index.
 struct Batch {
     deadline: Time,
+    /// Whether the leader had not reported the read index as committed at the last check.
+    awaits_commit: bool,
     reads: Vec<Read>,
 }
 
@@ -51,7 +53,7 @@ impl Reads {
         }
         let mut inputs = Vec::new();
         for (consistency, reads) in groups {
-            let batch = Batch { deadline, reads };
+            let batch = Batch { deadline, awaits_commit: false, reads };
             inputs.push(match consistency {
                 Consistency::Linearizable => Input::Read { id: self.request_one(batch) },
                 Consistency::Lease => Input::LeaseRead { id: self.request_one(batch) },
@@ -107,6 +109,18 @@ impl Reads {
     pub(crate) fn take_ready(&mut self, applied: LogIndex) -> Vec<Read> {
         let ready = self.confirmed.extract_if(.., |(read_index, _)| *read_index <= applied);
         ready.flat_map(|(_, batch)| batch.reads).collect()
+    }
+
+    /// Gives a new deadline to the reads that have waited for the leader to apply their entries. This node
+    /// may need as long again.
+    pub(crate) fn follow_commit(&mut self, commit: LogIndex, deadline: Time) {
+        for (read_index, batch) in &mut self.confirmed {
+            if batch.awaits_commit && *read_index <= commit {
+                batch.deadline = deadline;
+                batch.reads.iter_mut().for_each(|read| read.deadline = deadline);
+            }
+            batch.awaits_commit = *read_index > commit;
+        }
     }
 
     /// Fails the reads that need entries after `last`.
