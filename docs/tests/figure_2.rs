@@ -91,11 +91,11 @@ fn every_name_file_and_script_on_the_page_exists() {
 fn a_row_with_an_unknown_name_is_reported() {
     let row = |name: &str, file: &str, script: &str| ["State 1", "", name, file, script].map(str::to_owned);
     let script = "term-and-vote-are-one-write";
-    assert_eq!(problem_with(&row("set_hard_state", "core/step.rs", script)), None);
+    assert_eq!(problem_with(&row("set_hard_state", "core/protocol/step.rs", script)), None);
     for row in [
-        row("no_such_function", "core/step.rs", script),
+        row("no_such_function", "core/protocol/step.rs", script),
         row("set_hard_state", "core/missing.rs", script),
-        row("set_hard_state", "core/step.rs", "no-such-script"),
+        row("set_hard_state", "core/protocol/step.rs", "no-such-script"),
     ] {
         assert!(problem_with(&row).is_some(), "{row:?}");
     }

@@ -175,7 +175,7 @@ fn a_page_with_a_board_has_at_most_250_words() {
     report(problems);
 }
 
-/// Checks phrases such as `` `start_election` in `raft-actor/src/core/election.rs` ``.
+/// Checks phrases such as `` `start_election` in `raft-actor/src/core/protocol/paper/election.rs` ``.
 #[test]
 fn every_function_that_a_page_names_exists() {
     let (mut problems, mut count) = (Vec::new(), 0);

@@ -31,8 +31,9 @@ pub struct SnapshotMeta {
     pub without_state: bool,
 }
 
-/// How many terms and log entries a restored cluster skips without a usable clock (see `core/skip.rs`).
-/// Release 9cbe1214 always adds these numbers to the position of the backup.
+/// How many terms and log entries a restored cluster skips without a usable clock (see
+/// `core/protocol/additions/skip.rs`). Release 9cbe1214 always adds these numbers to the position of the
+/// backup.
 pub(crate) const TERMS_SKIPPED: u64 = 1_000_000;
 pub(crate) const ENTRIES_SKIPPED: u64 = 1_000_000_000;
 

@@ -116,6 +116,9 @@ const LAYERS: &[Layer] = &[
 
 /// Words that must not appear in the code of certain folders.
 const FORBIDDEN: &[(&[&str], &[&str], &str)] = &[
+    (&["raft-actor/src/core/protocol/"], &["autopilot", "Raft"], "the protocol knows nothing of its callers"),
+    (&["raft-actor/src/core/autopilot/"], &["mut Protocol"], "the autopilot only returns actions"),
+    (&["raft-actor/src/core/autopilot/roles"], &["Protocol"], "the choice is a function of plain data"),
     (
         &["raft-actor/src/core/"],
         &["async", "std::io", "std::net", "std::sync", "std::thread", "tokio", "tracing", "fastrand"],
@@ -270,15 +273,42 @@ fn imports_and_words_are_recognized() {
     assert!(contains_word("let x: HashMap<A, B>;", "HashMap") && !contains_word("MyHashMap", "HashMap"));
 }
 
-#[test]
-fn only_a_step_changes_a_running_core() {
-    let mut methods = BTreeSet::new();
-    for (_, source) in files(&[".rs"]).iter().filter(|(path, _)| path.starts_with("raft-actor/src/core/")) {
+/// Returns the methods in a part of the core with which other parts can change it.
+fn setters(part: &str) -> Vec<String> {
+    let (mut methods, prefix) = (BTreeSet::new(), format!("raft-actor/src/core/{part}"));
+    for (_, source) in files(&[".rs"]).iter().filter(|(path, _)| path.starts_with(&prefix)) {
         let code = code_of(source).replace("pub(crate) fn ", "pub fn ");
         let signatures = code.split("pub fn ").skip(1).filter_map(|rest| rest.split_once('('));
         let setters = signatures.filter(|(_, rest)| rest.trim_start().starts_with("&mut self"));
         methods.extend(setters.map(|(name, _)| name.to_owned()));
     }
+    Vec::from_iter(methods)
+}
+
+#[test]
+fn only_a_step_changes_a_running_core() {
     // Only the test kit calls `reseed`.
-    assert_eq!(Vec::from_iter(methods), ["reseed", "step", "step_batch"], "add an `Input` instead");
+    assert_eq!(setters("raft"), ["reseed", "step", "step_batch"], "add an `Input` instead");
+    let stages = [
+        "begin_step",
+        "decide",
+        "end_step",
+        "handle",
+        "perform",
+        "record_decisions",
+        "record_members",
+        "reseed",
+    ];
+    assert_eq!(setters("protocol"), stages, "add an `Action` instead");
+}
+
+#[test]
+fn only_the_checked_entry_appends_a_membership() {
+    let mut files = files(&[".rs"]);
+    files.retain(|(path, code)| {
+        path.starts_with("raft-actor/src/core/") && code.contains("Payload::Membership(")
+    });
+    let names = Vec::from_iter(files.iter().filter_map(|(path, _)| path.rsplit('/').next()));
+    // In `skip.rs`, a follower repeats an entry of its leader. `log.rs` only reads entries.
+    assert_eq!(names, ["skip.rs", "log.rs", "membership_entry.rs", "tests.rs"], "add an `Amendment` instead");
 }

@@ -484,7 +484,7 @@ impl Consensus {
             self.clients.snapshot_ended(&Err(SnapshotError::Busy));
         }
         self.reports.check_log_growth(&self.raft);
-        if !self.raft.has_unreadable_entries() {
+        if !self.raft.snapshot_needs().has_unreadable_entries {
             self.reports.storage.set_unreadable(self.raft.id(), None);
         }
         self.inputs.extend(self.unusable.follow_impairment());
@@ -498,8 +498,9 @@ impl Consensus {
     }
 
     fn continue_shutdown(&mut self, now: Time) {
-        let waits =
-            !self.shutdown.is_running() && self.reports.digests.is_large && self.raft.awaits_successor();
+        let waits = !self.shutdown.is_running()
+            && self.reports.digests.is_large
+            && self.raft.turn_view().awaits_successor;
         if self.shutdown.finish_writes(&mut self.clients, &self.raft, &self.config, waits, now) {
             self.inputs.push(Input::Transfer { to: None });
             self.step(now);
@@ -530,7 +531,10 @@ impl Consensus {
             refusal: self.peers.rejections.refusal(&self.raft),
             is_disk_replaced: self.peers.rejections.is_disk_replaced(self.raft.id()),
             addresses: self.peers.addresses(&self.raft),
-            replication_error: self.damage_error().or(self.halt_error()).or(self.unusable.error(&self.raft)),
+            replication_error: self
+                .damage_error()
+                .or(self.raft.halt_error())
+                .or(self.unusable.error(&self.raft)),
             digest_error: self.reports.digests.error.clone(),
             recent_apply_failure: self.recent_failure(now),
             storage_warning: self.reports.storage.text(),

@@ -12,9 +12,9 @@
 //! The core never waits and reads no clock, and its random numbers come from a seed. So the same inputs
 //! always have the same effects.
 //!
-//! To read the code, begin with `interface.rs`, `step.rs` and `state.rs`. Each other file is one chapter of
-//! the Raft paper or the thesis, or one of the data structures `log.rs` and `progress.rs`. The page
-//! "Inside a node" of the book says what the core adds to the paper.
+//! The core has two parts. The *protocol* has the rules of Raft, and all others on which safety depends. The
+//! *autopilot* decides when to replace a member or the leader, and the protocol checks each such decision. To
+//! read the code, begin with `interface.rs`, `raft.rs` and `protocol/mod.rs`.
 //!
 //! # Rules for the caller
 //!
@@ -61,54 +61,35 @@
 //! # Ok::<(), raft_actor::membership::MembershipError>(())
 //! ```
 
-// The interface, and one step.
+/// Gives [`Raft`] getters or builder methods of the protocol.
+macro_rules! forward {
+    ($($(#[$doc:meta])* $vis:vis fn $name:ident(&self $(, $arg:ident: $type:ty)*) -> $result:ty;)*) => {
+        impl Raft {$(
+            $(#[$doc])*
+            #[inline]
+            $vis fn $name(&self $(, $arg: $type)*) -> $result {
+                self.protocol.$name($($arg),*)
+            }
+        )*}
+    };
+    ($($(#[$doc:meta])* $vis:vis fn $name:ident(self $(, $arg:ident: $type:ty)*) -> Raft;)*) => {
+        impl Raft {$(
+            $(#[$doc])*
+            $vis fn $name(self $(, $arg: $type)*) -> Raft {
+                Raft { protocol: self.protocol.$name($($arg),*), ..self }
+            }
+        )*}
+    };
+}
+
+mod autopilot;
 mod interface;
-mod state;
-mod step;
+mod protocol;
+mod raft;
 
-// The rules of Raft.
-mod apply_failures;
-mod bootstrap;
-mod cluster_time;
-mod commit;
-mod election;
-mod eligibility;
-mod eviction;
-mod failure_reports;
-mod healing;
-mod health;
-mod housekeeping;
-mod identity;
-mod leader_first;
-mod lost_disks;
-mod readiness;
-mod reads;
-mod reconfiguration;
-mod replication;
-mod restart;
-mod retention;
-mod size;
-mod skip;
-mod skip_decisions;
-mod snapshots;
-mod space;
-mod spares;
-mod stalls;
-mod stand_ins;
-mod successors;
-mod trailing;
-mod transfer;
-
-// Data structures.
-mod log;
-mod progress;
-
+pub(crate) use self::protocol::{Contradiction, Obstacle, TICK, counter_floor, first_term};
 pub use self::{
     interface::{Effect, Effects, Input, LogReader},
-    state::Raft,
-    step::TERM_JUMP_MAX,
-};
-pub(crate) use self::{
-    restart::{Contradiction, Obstacle},
-    skip::{TICK, counter_floor, first_term},
+    protocol::TERM_JUMP_MAX,
+    raft::Raft,
 };

@@ -348,7 +348,7 @@ impl Parts {
         let snapshotter = snapshots.as_ref().map(|(_, snapshotter)| snapshotter.clone());
         let applier =
             Applier::new(state_machine, consensus.clone(), snapshots, contained, is_durable, &config);
-        let applier = applier.lacking_restore(lacks_restore).replaying_to(raft.applied_before_start());
+        let applier = applier.lacking_restore(lacks_restore).replaying_to(raft.replay().applied_before_start);
         let rebuilder = initial_state.map(|state| Rebuilder::new(log_store.clone(), state, &config));
         let begun = applier.begun();
         let applier = starter.start("applier", Addr::new(0), applier.with_rebuilder(rebuilder));

@@ -33,7 +33,7 @@ impl Consensus {
         reply: oneshot::Sender<(Option<SnapshotMeta>, Vec<Decision>)>,
         now: Time,
     ) {
-        tracing::error!(target: LOG_TARGET, "{}", self.describe_halt(&failure));
+        tracing::error!(target: LOG_TARGET, "{}", self.raft.describe_halt(&failure));
         self.reports.metering.meters.apply_failures += 1;
         self.inputs.push(Input::ApplyFailed { failure: failure.clone() });
         self.last_failure = Some(LastFailure { failure, is_skipped: false, at: now, rebuild: Some(reply) });
@@ -41,7 +41,7 @@ impl Consensus {
 
     /// A rebuild waits for the snapshot of the previous one. The core purges nothing until it has ended.
     pub(super) fn begin_rebuild(&mut self) {
-        let last = self.last_failure.as_mut().filter(|_| !self.raft.is_saving_rebuild());
+        let last = self.last_failure.as_mut().filter(|_| !self.raft.snapshot_needs().is_saving_rebuild);
         if let Some(reply) = last.and_then(|last| last.rebuild.take()) {
             // The applier may have stopped.
             let _ = reply.send(self.raft.rebuild_sources());
@@ -72,49 +72,6 @@ impl Consensus {
             );
             self.clients.fail_after(self.raft.applied_index(), &reason);
         }
-    }
-
-    pub(super) fn halt_error(&self) -> Option<String> {
-        // A witness has no failure of its own, but it can be the leader.
-        let own = self.raft.halt().map(|(failure, _)| failure);
-        own.or_else(|| self.raft.open_failure()).map(|failure| self.describe_halt(failure))
-    }
-
-    fn describe_halt(&self, ApplyFailure { entry, command, reason, .. }: &ApplyFailure) -> String {
-        let (node, index) = (self.raft.id(), entry.index);
-        let reason = if reason.is_empty() { "the log of a member has the cause" } else { reason };
-        let was_applied = self.raft.was_applied(*entry);
-        let build = if was_applied { "the previous build or a fixed one" } else { "a fixed build" };
-        if command.is_none() {
-            return format!(
-                "node {node} cannot apply the entry at index {index}, because `fire` or other code outside \
-                 of a command has failed ({reason}); no skip helps, so start {build}"
-            );
-        }
-        let problem = format!("node {node} cannot apply the command at index {index} ({reason})");
-        if self.raft.is_recovering() {
-            return format!(
-                "{problem}; start {build}, or stop this recovered node and run `raft-storage \
-                 skip-command DIR --index {index}`"
-            );
-        }
-        let Some(obstacle) = self.raft.missing_proof() else {
-            return format!("{problem}, and waits for a skip or a snapshot");
-        };
-        if let Err(refusal) = self.raft.failure_to_skip(index) {
-            return format!("{problem}, and does not skip it, because {refusal}");
-        }
-        if was_applied {
-            return format!(
-                "{problem}, and does not skip it, because a node has applied it before, and a client may \
-                 have seen it succeed; start {build} on a voter, which loses nothing"
-            );
-        }
-        let option = self.raft.group().map(|group| format!(" --group {group}")).unwrap_or_default();
-        format!(
-            "{problem}, and does not skip it, because {obstacle}; start a fixed build on a voter, or run \
-             `raftctl skip {index}{option}`, which discards the command even if a client has seen it succeed"
-        )
     }
 
     pub(super) fn recent_failure(&self, now: Time) -> Option<String> {

@@ -97,11 +97,12 @@ impl Clients {
         let Some(reply_to) = peers.replicator(from) else { return };
         if self.forwarding.is_new(from, forward.id) {
             let deadline = now.after(self.timeout);
-            let undecodable = |command: &[u8], cause: &str| match raft.is_new_enough() {
-                true => self.machine_type.rules_for(command).rejection(cannot_decode(raft.id(), cause)),
-                // The next leader can decode the command.
-                false => WriteError::NotLeader { leader: None },
-            };
+            let undecodable =
+                |command: &[u8], cause: &str| match raft.version() >= raft.membership().version() {
+                    true => self.machine_type.rules_for(command).rejection(cannot_decode(raft.id(), cause)),
+                    // The next leader can decode the command.
+                    false => WriteError::NotLeader { leader: None },
+                };
             let writes = accept_writes(
                 self.machine_type,
                 forward,
@@ -122,7 +123,7 @@ impl Clients {
         peers: &mut Peers,
         now: Time,
     ) -> Option<Input> {
-        let redirect = (!raft.has_report_from(from)).then(|| raft.id());
+        let redirect = (!raft.contact(from).has_report_from).then(|| raft.id());
         let client =
             ChangeClient::Remote { id: forward.id, reply_to: peers.replicator(from)?.clone(), redirect };
         self.forwarding.is_new(from, forward.id).then(|| {

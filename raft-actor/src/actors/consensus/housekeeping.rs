@@ -166,9 +166,8 @@ impl Consensus {
 
     /// Returns whether one peer can lead while this leader compares its state with that of another one.
     fn can_compare_in_turn(&self) -> bool {
-        self.raft.has_stand_in()
-            && !self.turns.signals.tasks.any()
-            && self.raft.responsive_replicas().count() >= 2
+        let view = self.raft.turn_view();
+        view.has_stand_in && !self.turns.signals.tasks.any() && view.replicas.len() >= 2
     }
 
     fn other_replicas(&self) -> Vec<NodeId> {
@@ -178,7 +177,7 @@ impl Consensus {
 
     /// A leader pauses for a periodic digest only if its members or tasks allow no other way to compare it.
     pub(super) fn begin_digest(&mut self, replies: Vec<DigestReply>) {
-        let responsive = self.raft.responsive_replicas().count();
+        let responsive = self.raft.turn_view().replicas.len();
         let is_lasting = responsive == self.other_replicas().len() || self.turns.signals.tasks.any();
         let is_needed = !replies.is_empty() || (responsive > 0 && is_lasting);
         let has_round = self.turns.own.as_mut().is_some_and(|turn| std::mem::take(&mut turn.leads_round));
@@ -220,7 +219,7 @@ impl Consensus {
     }
 
     fn withdraw_obsolete_snapshot(&mut self, now: Time) {
-        if self.turns.waiting.iter().any(Job::is_snapshot) && self.raft.is_replacing_state() {
+        if self.turns.waiting.iter().any(Job::is_snapshot) && self.raft.snapshot_needs().is_replacing_state {
             self.inputs.push(Input::SnapshotWithdrawn);
             self.turns.waiting.retain(|job| !job.is_snapshot());
             self.snapshot_ended(&Err(SnapshotError::Busy), now);
@@ -231,7 +230,7 @@ impl Consensus {
     pub(super) fn take_snapshot(&mut self, with_state: bool, now: Time) {
         if self.snapshot_share.as_mut().is_none_or(|share| share.try_begin(with_state)) {
             self.begin_snapshot(with_state, now);
-        } else if self.raft.is_saving_rebuild() {
+        } else if self.raft.snapshot_needs().is_saving_rebuild {
             // The next rebuild waits for this snapshot, so its view must precede the next entry.
             self.begin_waiting_snapshot(None, now);
         }
@@ -246,7 +245,7 @@ impl Consensus {
     fn begin_snapshot(&mut self, with_state: bool, now: Time) {
         self.reports.metering.snapshot_begun(now);
         // A node with damaged data must keep running, because it could not start again.
-        let is_optional = with_state || self.raft.can_heal();
+        let is_optional = with_state || self.raft.snapshot_needs().can_heal;
         let if_large = match &self.turns.own {
             Some(turn) if turn.has_snapshot => IfLarge::HasTurn,
             // Only the leader can use a snapshot for a peer.

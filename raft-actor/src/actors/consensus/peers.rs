@@ -250,12 +250,12 @@ impl Peers {
         let is_reachable: Option<bool> = self.connected.get(&node).map(|peer| peer.is_reachable);
         self.addresses.announced((node, disk), address, is_reachable == Some(true), now);
         self.update_route(node, raft);
-        let has_vouched = raft.vouched_incarnation(node) == Some(disk);
+        let has_vouched = raft.contact(node).vouched_incarnation == Some(disk);
         if has_vouched && raft.leader().is_some() && self.addresses.expected(node).is_other(disk) {
             // The core excuses this disk, but its operator needs the reason.
             self.send_rejection(node, Some(disk), IdentityMismatch::ReplacedDisk { node }, raft, now);
         }
-        if is_reachable.is_none() && raft.is_empty() {
+        if is_reachable.is_none() && raft.standing().is_empty {
             // A stranger may belong to the cluster that this node has forgotten.
             self.announce_address(node, raft);
         }
@@ -266,7 +266,7 @@ impl Peers {
         let has_leader = raft.leader().is_some() && !raft.membership().voters().is_empty();
         // The members in a repaired log can be older than the leader.
         let needs_strangers: bool =
-            raft.is_main_group() && (raft.may_be_second_cluster() || raft.fence().is_some());
+            raft.is_main_group() && (raft.standing().may_be_second_cluster || raft.fence().is_some());
         // A node that catches up can have members from before the leader was added.
         let nodes = || raft.peers().keys().copied().chain(raft.leader()).collect();
         self.expected.lock().nodes = (has_leader && !needs_strangers).then(nodes);

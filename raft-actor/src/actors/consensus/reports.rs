@@ -85,7 +85,8 @@ impl Reports {
 
     /// Logs once that the log grows without snapshots.
     pub(super) fn check_log_growth(&mut self, raft: &Raft) {
-        let was_logged: bool = std::mem::replace(&mut self.needs_snapshots, raft.needs_snapshots());
+        let was_logged: bool =
+            std::mem::replace(&mut self.needs_snapshots, raft.snapshot_needs().needs_snapshots);
         if self.needs_snapshots && !was_logged {
             tracing::warn!(
                 target: LOG_TARGET,

@@ -38,10 +38,12 @@ impl Consensus {
     pub(super) fn begin_replay(&mut self, now: Time) {
         self.restart.holds_until = now.after(self.config.request_timeout / 2);
         // A missing record is normal after an upgrade, and with some storages.
-        if let Some(obstacle @ (Obstacle::LostEntries | Obstacle::OlderBuild)) = self.raft.replay_obstacle() {
+        if let Some(obstacle @ (Obstacle::LostEntries | Obstacle::OlderBuild)) =
+            self.raft.replay().replay_obstacle
+        {
             tracing::warn!(node = %self.raft.id(), "{}", self.describe(obstacle));
         }
-        if self.raft.is_replaying() {
+        if self.raft.replay().is_replaying {
             self.inputs.push(Input::Tick);
             self.step(now);
         }
@@ -49,13 +51,14 @@ impl Consensus {
 
     /// Returns whether the state is older than it was before the restart.
     pub(super) fn is_behind_restart(&self) -> bool {
-        self.raft.is_replaying() || self.raft.replay_obstacle().is_some()
+        let replay = self.raft.replay();
+        replay.is_replaying || replay.replay_obstacle.is_some()
     }
 
     fn describe(&self, obstacle: Obstacle) -> String {
         const NEXT_STEP: &str = "use another node until this one has caught up with a leader; if the \
                                  majority is gone for good, use a backup or `raft-storage recover`";
-        let (node, last) = (self.raft.id(), self.raft.applied_before_start());
+        let (node, last) = (self.raft.id(), self.raft.replay().applied_before_start);
         let problem: String = match obstacle {
             Obstacle::NoRecord => {
                 format!(
@@ -100,10 +103,10 @@ impl Consensus {
     fn release_reads(&mut self, now: Time) {
         let stalled_for: Option<Duration> =
             self.raft.apply_stalled_for(now).max(self.raft.disk_stalled_for(now));
-        let error: ReadError = match self.raft.replay_obstacle() {
+        let error: ReadError = match self.raft.replay().replay_obstacle {
             Some(Obstacle::NoRecord) if now < self.restart.holds_until => return,
             Some(obstacle) => ReadError::Unreachable { reason: self.describe(obstacle) },
-            None if !self.raft.is_replaying() => {
+            None if !self.raft.replay().is_replaying => {
                 self.clients.new_reads.append(&mut self.restart.held_reads);
                 return self.step(now);
             }
@@ -134,8 +137,9 @@ impl Consensus {
     }
 
     fn record_applied(&mut self, includes_pending: bool) {
-        let last: LogId = self.raft.last_applied(includes_pending);
-        if last > self.restart.recorded && last >= self.raft.applied_before_start() {
+        if let Some(last) =
+            self.raft.last_applied(includes_pending).filter(|last| *last > self.restart.recorded)
+        {
             self.restart.recorded = last;
             self.actors.log_store.send(ToLogStore::RecordApplied(last));
         }

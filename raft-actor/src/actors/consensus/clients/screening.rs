@@ -226,7 +226,8 @@ impl Screening {
                     ))
                 };
                 // A node whose `version` is too old stores commands without reading them.
-                let commands: &[Bytes] = if raft.is_new_enough() { &commands } else { &[] };
+                let commands: &[Bytes] =
+                    if raft.version() >= raft.membership().version() { &commands } else { &[] };
                 let objections: Vec<(u32, String)> = (0..).zip(commands).filter_map(object).collect();
                 Some(Message::CommandCheck(CommandCheck::Response { id, build: self.build, objections }))
             }

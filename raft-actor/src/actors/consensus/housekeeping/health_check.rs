@@ -79,17 +79,19 @@ impl HealthCheck {
         timeout: Duration,
         now: Time,
     ) {
-        let missing = Vec::from_iter(raft.responsive_replicas().filter(|it| !self.digests.contains_key(it)));
+        let view = raft.turn_view();
+        let missing =
+            Vec::from_iter(view.replicas.iter().copied().filter(|it| !self.digests.contains_key(it)));
         for node in &missing {
             peers.send(*node, Message::Extension(Extensions::of(&DigestsRequest { id: self.began.0 })));
         }
-        if self.works.0 != raft.is_cluster_healthy() {
+        if self.works.0 != view.is_healthy {
             self.works = (!self.works.0, now);
         }
         let digests = self.digests.iter().map(|(node, digests)| (*node, &digests[..]));
         let comparison = Comparison::of(&digests.chain([(raft.id(), own)]).collect());
         let (works, has_lasted) = (self.works.0, now.since(self.works.1) >= timeout);
-        let mut stand_ins = raft.responsive_replicas().filter(|node| raft.membership().can_lead(*node));
+        let mut stand_ins = view.replicas.into_iter().filter(|node| raft.membership().can_lead(*node));
         let is_uncompared = stand_ins.all(|node| self.is_uncompared(node, own));
         self.verdict = match works {
             _ if comparison.divergence.is_some() => Verdict::Diverged,

@@ -162,7 +162,7 @@ impl Turns {
         if self.waiting.is_empty() {
             return false;
         }
-        let is_urgent = raft.is_snapshot_urgent() && self.waiting.iter().any(Job::is_snapshot);
+        let is_urgent = raft.snapshot_needs().is_snapshot_urgent && self.waiting.iter().any(Job::is_snapshot);
         // A node that waits at a failed command has no writes to delay.
         if is_urgent || raft.is_halt_overdue() || now.since(self.waiting_since) >= WAIT_MAX {
             return true;
@@ -171,7 +171,7 @@ impl Turns {
             (self.last_response, self.is_granted) = (now, false);
             let is_unhealthy = !matches!(self.verdict(), Verdict::Pending | Verdict::Healthy);
             let stays = (self.signals.tasks.any() || is_unhealthy) && self.has_led_enough(raft, now);
-            return self.is_free(raft, now) && (stays || !raft.has_stand_in());
+            return self.is_free(raft, now) && (stays || !raft.turn_view().has_stand_in);
         }
         // The first entry of the stand-in proves its election.
         if self.stand_in_term == Some(raft.term()) && raft.last_log_id().term == raft.term() {
@@ -220,9 +220,12 @@ impl Turns {
         };
         let check = self.check.insert(check.unwrap_or_else(|| HealthCheck::new(now)));
         check.update(digests, raft, peers, self.timeout, now);
+        let mut stand_ins = raft.turn_view().stand_ins.into_iter();
         let to = match (wanted, check.verdict) {
-            (Some(wanted), Verdict::Healthy | Verdict::Uncompared) => raft.stand_in(|node| node == wanted)?,
-            (None, Verdict::Healthy) => raft.stand_in(|node| !check.is_uncompared(node, digests))?,
+            (Some(wanted), Verdict::Healthy | Verdict::Uncompared) => {
+                stand_ins.find(|node| *node == wanted)?
+            }
+            (None, Verdict::Healthy) => stand_ins.find(|node| !check.is_uncompared(*node, digests))?,
             _ => return None,
         };
         self.stand_in_term = raft.term().next().filter(|_| is_for_turn);

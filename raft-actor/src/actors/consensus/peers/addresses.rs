@@ -64,10 +64,10 @@ impl Known {
     /// Returns whether the member's disk has changed.
     fn follow_disk(&mut self, node: NodeId, leader: (NodeId, u64), raft: &Raft) -> bool {
         // A replaced disk vouches too. That is void while a leader keeps this node's records up to date.
-        let vouched = raft.vouched_incarnation(node).filter(|_| raft.leader().is_none());
+        let vouched = raft.contact(node).vouched_incarnation.filter(|_| raft.leader().is_none());
         match leader.0 == node && raft.leader() == Some(node) {
             true => self.disks.set_member(leader.1, None),
-            false => self.disks.set_member(raft.expected_incarnation(node), vouched),
+            false => self.disks.set_member(raft.contact(node).expected_incarnation, vouched),
         }
     }
 }
@@ -84,7 +84,10 @@ impl Addresses {
         for (node, address) in raft.peers() {
             // After a move away from the configured address, only a stray node can answer there.
             let before: Option<&String> = self.nodes.get(node).and_then(|known| known.logged.as_ref());
-            if before != Some(address) && before == self.configured.get(node) && raft.is_settled_member() {
+            if before != Some(address)
+                && before == self.configured.get(node)
+                && raft.standing().is_settled_member
+            {
                 self.configured.remove(node);
             }
             let listed: Vec<String> = self.listed(*node, Some(address), raft);

@@ -43,7 +43,7 @@ impl Peers {
         if raft.leader().is_none() || raft.unresponsive_peers(now).contains(&peer) {
             self.look_elsewhere(peer);
         }
-        if raft.is_empty() {
+        if raft.standing().is_empty {
             // The peer's reply shows whether its cluster is older.
             self.announce_address(peer, raft);
         }
@@ -82,7 +82,7 @@ impl Peers {
         let reaches_sender = match (reached, disk) {
             (Some(reached), Some(disk)) => reached == disk,
             (Some(reached), None) => reached != expected.incarnation,
-            (None, _) => !raft.is_in_contact(peer),
+            (None, _) => !raft.contact(peer).is_in_contact,
         };
         if reaches_sender {
             self.send(peer, Message::IdentityMismatch(reason.clone()));
@@ -118,7 +118,9 @@ impl Peers {
         // A member that follows this node means another process with this id. Nor does another disk speak for
         // the leader.
         let is_other_disk = self.addresses.expected(from).is_other(identity.incarnation);
-        if !raft.is_empty() && (raft.is_in_contact(from) || (is_other_disk && raft.leader() == Some(from))) {
+        if !raft.standing().is_empty
+            && (raft.contact(from).is_in_contact || (is_other_disk && raft.leader() == Some(from)))
+        {
             return;
         }
         if reason == (IdentityMismatch::ReplacedDisk { node: raft.id() }) && raft.can_vouch(from, identity) {
@@ -128,7 +130,7 @@ impl Peers {
         if let Some(to) = self.outdated_members.successor(from, identity, &reason, raft, now) {
             inputs.push(Input::Transfer { to: Some(to) });
         }
-        if raft.is_empty() && !raft.has_yielded() {
+        if raft.standing().is_empty && !raft.has_yielded() {
             inputs.push(Input::Receive { from, identity, message: Message::IdentityMismatch(reason) });
         }
     }
@@ -141,7 +143,7 @@ impl Peers {
         inputs: &mut Vec<Input>,
         now: Time,
     ) {
-        if !raft.is_empty() {
+        if !raft.standing().is_empty {
             return;
         }
         let identity = SenderIdentity::default();

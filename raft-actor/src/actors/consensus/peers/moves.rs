@@ -125,10 +125,10 @@ impl Peers {
         // If a member has lost its disk and its address at once, only its request to join shows where it is.
         if let Some((node, address)) = change.requested_join()
             && is_member(node)
-            && raft.admits_nodes()
-            && !raft.has_empty_disk(node)
+            && raft.standing().admits_nodes
+            && !raft.contact(node).has_empty_disk
         {
-            self.addresses.admit(node, Some(address).filter(|_| !raft.is_in_contact(node)), now);
+            self.addresses.admit(node, Some(address).filter(|_| !raft.contact(node).is_in_contact), now);
             self.update_route(node, raft);
         }
     }
@@ -144,7 +144,7 @@ impl Peers {
             let is_new: bool = members.address(*node).is_some_and(|logged| logged != address);
             is_new && now.since(*at) < REPORT_VALID_FOR && raft.leader() == Some(raft.id())
         });
-        if reports.is_empty() || change.is_some() || !raft.may_change_unasked() {
+        if reports.is_empty() || change.is_some() || !raft.standing().may_change_unasked {
             return None;
         }
         // Only the core checks who responds at an address.

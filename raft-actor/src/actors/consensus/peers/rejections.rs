@@ -84,7 +84,7 @@ impl Rejections {
     /// Called when a peer rejects this node. While there is a leader, only its opinion counts: any other node
     /// may be stray or outdated.
     pub(crate) fn received(&mut self, from: NodeId, reason: IdentityMismatch, raft: &Raft, now: Time) {
-        if raft.leader().is_some_and(|leader| leader != from) && raft.has_history() {
+        if raft.leader().is_some_and(|leader| leader != from) && raft.standing().has_history {
             return;
         }
         if self.received.is_none() {
@@ -111,7 +111,7 @@ impl Rejections {
         self.has_yielded = false;
         let (Some(leader), Some(received)) = (raft.leader(), &mut self.received) else { return };
         let until: Time = *received.until.get_or_insert(now.after(self.valid_for));
-        if now >= until || (received.from != leader && raft.has_history()) {
+        if now >= until || (received.from != leader && raft.standing().has_history) {
             self.received = None;
         }
     }
@@ -119,7 +119,7 @@ impl Rejections {
     /// Returns whether even a local read would pass off an empty state as that of the cluster.
     pub(crate) fn bars_reads(&self, raft: &Raft) -> bool {
         let has_evidence: bool = self.received.is_some() || (self.self_repair && raft.fence().is_some());
-        raft.has_yielded() || (has_evidence && !raft.has_history())
+        raft.has_yielded() || (has_evidence && !raft.standing().has_history)
     }
 
     pub(crate) fn is_disk_replaced(&self, node: NodeId) -> bool {
@@ -132,7 +132,7 @@ impl Rejections {
         if !raft.has_yielded() {
             return reason;
         }
-        let retired: String = if raft.is_retired() { format!("; {RETIRED}") } else { String::new() };
+        let retired: String = if raft.standing().is_retired { format!("; {RETIRED}") } else { String::new() };
         let evidence: String = reason.map(|reason| format!(" ({reason})")).unwrap_or_default();
         Some(format!("{YIELDED}{retired}{evidence}"))
     }

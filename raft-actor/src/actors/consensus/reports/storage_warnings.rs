@@ -49,14 +49,14 @@ impl StorageWarnings {
         });
         self.set(raft.id(), Topic::Scrub(storage), join(findings.damage.iter().chain(&findings.warning)));
         let (free_bytes, log_bytes) = (findings.free_bytes.unwrap_or(u64::MAX), findings.log_bytes);
-        if let (Scrubbed::Snapshots, Some(needed)) = (storage, raft.next_snapshot_bytes()) {
+        if let (Scrubbed::Snapshots, Some(needed)) = (storage, raft.snapshot_needs().next_snapshot_bytes) {
             self.set(raft.id(), Topic::NextSnapshot, (free_bytes < needed).then(|| NEXT_SNAPSHOT.to_owned()));
         }
         match storage {
             Scrubbed::Log => self.log_space = Some((free_bytes, log_bytes)),
             Scrubbed::Snapshots => self.snapshot_space = findings.free_bytes,
         }
-        let is_news = storage == Scrubbed::Log || raft.has_database();
+        let is_news = storage == Scrubbed::Log || raft.snapshot_needs().has_database;
         let report = raft.space_report(self.log_space.unwrap_or((u64::MAX, 0)), self.snapshot_space);
         damage.into_iter().chain(report.filter(|_| is_news))
     }

@@ -1,0 +1,29 @@
+//! Repairs a member that has lost its disk, and completes pending promotions. The protocol's `lost_disks.rs`
+//! explains why the steps are safe.
+
+use super::{Cluster, Next, Wait, first_step};
+use crate::{core::protocol::Action, membership::MembershipChange};
+
+impl Cluster<'_> {
+    pub(super) fn repair_lost_disk(&self) -> Next {
+        let lost = self.observed.iter().filter(|(_, it)| it.has_lost_disk && self.wanted.repairs_disks);
+        first_step(lost.map(|(&node, member)| {
+            if self.data_nodes.contains(&node) && !member.is_repair_allowed {
+                Some(Err(Wait::FormerDisk(node)))
+            } else if self.members.is_voter(node) {
+                let text = format!("demotes node {node} for now, because it has returned without its data");
+                self.step(MembershipChange::new().demote(node).promote_when_ready(node), None, text)
+            } else {
+                let text = format!("sends node {node} the data again, because it has a new disk");
+                Some(Ok(Action::ForgetDisk { node, text }))
+            }
+        }))
+    }
+
+    pub(super) fn promote_pending(&self) -> Next {
+        first_step(self.members.pending_promotions().iter().map(|node| {
+            let text = format!("promotes node {node}, because it has caught up");
+            self.step(MembershipChange::new().promote(*node), None, text)
+        }))
+    }
+}

@@ -1,0 +1,68 @@
+//! Lends the vote of a node that stops cleanly to a [spare](super::spares), its *stand-in*.
+//!
+//! Nobody knows whether the node will return. If it does not, the cluster has lost no fault tolerance. If it
+//! does within `voter_timeout`, it gets its vote back, so a rolling restart keeps the voters in their zones.
+
+use std::collections::BTreeMap;
+
+use super::{Cluster, Next, Wait, cluster::record, first_step};
+use crate::{membership::MembershipChange, types::NodeId};
+
+/// Records that `new` takes the place of `old`. `loans` maps each lender to its borrower, and no node is
+/// both.
+pub(super) fn pass_on(loans: &mut BTreeMap<NodeId, NodeId>, old: NodeId, new: NodeId) {
+    let borrower = loans.remove(&new).unwrap_or(new);
+    match loans.values_mut().find(|node| **node == old) {
+        Some(former) => *former = borrower,
+        None if borrower != old => drop(loans.insert(old, borrower)),
+        None => {}
+    }
+}
+
+impl Cluster<'_> {
+    pub(super) fn lend_vote(&self) -> Next {
+        let stops =
+            |node: &NodeId| self.member(*node).stopped_since.is_some() && !self.members.is_witness(*node);
+        let old = self.members.all_voters().find(stops)?;
+        // With one or two voters, the change can't commit if the spare has just failed.
+        let is_alive = |node: &NodeId| self.member(*node).last_reply > self.member(old).stopped_since;
+        // In a quick rolling restart, the previous node is back, but does not have its vote yet.
+        let stand_ins = &self.members.plan().stand_ins;
+        let new = self.spares().into_iter().filter(is_alive).min_by_key(|node| !stand_ins.contains_key(node));
+        new.map_or(Some(Err(Wait::Spare(old))), |new| self.lend(old, new, "it stops"))
+    }
+
+    /// A former leader can be a spare by the time that all voters fail on an entry which it has applied.
+    pub(super) fn lend_vote_of_halted(&self) -> Next {
+        let spare = self.spares().into_iter().find(|node| self.member(*node).is_ahead)?;
+        self.lend(self.leader, spare, "no voter can apply the log")
+    }
+
+    fn lend(&self, old: NodeId, new: NodeId, reason: &str) -> Next {
+        let mut plan = self.members.plan().clone();
+        pass_on(&mut plan.stand_ins, old, new);
+        let text = format!("gives the vote of node {old} to node {new}, because {reason}");
+        self.step(MembershipChange::new().promote(new).demote(old), Some(plan), text)
+    }
+
+    /// Ends one loan.
+    pub(super) fn return_vote(&self) -> Next {
+        let loans = &self.members.plan().stand_ins;
+        if let Some(old) = loans.keys().find(|old| self.member(**old).is_dead) {
+            let mut plan = self.members.plan().clone();
+            plan.stand_ins.remove(old);
+            return record(plan, None);
+        }
+        first_step(loans.iter().map(|(&old, &new)| {
+            if self.is_leader_new || !self.can_get_vote(old) {
+                return Some(Err(Wait::Recovery(old)));
+            }
+            // While another voter fails, the change would only risk the quorum.
+            if let Some(node) = self.members.all_voters().find(|it| *it != new && !self.member(*it).works) {
+                return Some(Err(Wait::Voter(node)));
+            }
+            let text = format!("gives node {old} its vote back from node {new}, because it has returned");
+            self.step(MembershipChange::new().promote(old).demote(new), None, text)
+        }))
+    }
+}

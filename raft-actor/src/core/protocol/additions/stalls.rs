@@ -1,0 +1,47 @@
+//! State machines that hang.
+//!
+//! A node whose state machine hangs cannot serve, so it works like a witness (see `readiness.rs`): it accepts
+//! no proposals, transfers leadership, and is the last to start an election.
+//!
+//! A follower declines leadership after half of the time after which a leader gives it up. So if one command
+//! is slow on every node, the leader finds no successor, and stays. That does not hold if it
+//! [applies first](super::leader_first), because the followers have not begun the command.
+
+use std::time::Duration;
+
+use super::state::Protocol;
+use crate::types::{LogIndex, Time};
+
+impl Protocol {
+    pub(crate) fn election_timeout_min(&self) -> Duration {
+        self.config.election_timeout_min
+    }
+
+    /// Returns how long the state machine has been hanging, or `None` if it works. It hangs if it has work,
+    /// and makes no progress for three quarters of `request_timeout`.
+    pub(crate) fn apply_stalled_for(&self, now: Time) -> Option<Duration> {
+        let silence = now.since(self.applying.blocked_since?);
+        (silence >= self.config.apply_timeout()).then_some(silence)
+    }
+
+    pub(super) fn apply_resumed(&mut self) {
+        self.applying.blocked_since = None;
+        self.applying.backlog_end = self.applicable_index();
+    }
+
+    /// Returns the last committed entry that the state machine can apply.
+    pub(crate) fn applicable_index(&self) -> LogIndex {
+        self.commit_index.min(self.last_applicable())
+    }
+
+    /// Returns whether the state machine still works on the entries through `last`. A failed entry ends that.
+    pub(crate) fn has_backlog_through(&self, last: LogIndex) -> bool {
+        self.applied_index < last && self.applied_index < self.last_applicable()
+    }
+
+    /// Returns whether the state machine is blocked, or still applies the entries that were committed in the
+    /// meantime. Without the second part, a series of slow commands would move leadership after each one.
+    pub(super) fn declines_leadership(&self) -> bool {
+        self.applying.blocked_since.is_some() || self.has_backlog_through(self.applying.backlog_end)
+    }
+}

@@ -1,0 +1,203 @@
+//! Rules whose situations are too brief for a simulated cluster to reach on purpose.
+
+use bytes::Bytes;
+
+use super::Protocol;
+use crate::{
+    config::Config,
+    core::{Effect, Input, LogReader},
+    entry::{Entry, LogState, Payload, SnapshotMeta},
+    membership::{
+        Membership,
+        decision::{ApplyFailure, Decision, Verdict},
+    },
+    message::{AppendEntries, AppendEntriesReply, AppendOutcome, InstallSnapshot, Message, RequestVoteReply},
+    types::{ClusterTime, HardState, LogId, LogIndex, NodeId, SenderIdentity, Term, Time},
+};
+
+impl Protocol {
+    fn step(&mut self, now: Time, input: Input) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        self.begin_step(now, &mut effects);
+        self.handle(input);
+        self.decide(true);
+        self.record_members();
+        self.record_decisions();
+        self.end_step(&mut effects);
+        effects
+    }
+}
+
+fn id(index: u64) -> LogId {
+    LogId::new(Term(1), LogIndex(index))
+}
+
+fn command(index: u64) -> Entry {
+    Entry::new(id(index), Payload::Command(Bytes::new()))
+}
+
+fn members() -> Membership {
+    Membership::new((1..=3).map(|node| (NodeId(node), format!("node-{node}")))).unwrap()
+}
+
+/// The members with a decision at index 4 about the command at index 2.
+fn decided(verdict: Verdict) -> Membership {
+    let time = ClusterTime(0);
+    let failure = ApplyFailure { entry: id(2), time, command: Some(7), reason: String::new() };
+    members().with_decision(Some(&Decision::after(&members(), verdict, failure, (LogIndex(4), time))))
+}
+
+/// A follower with three commands that are only on its disk.
+fn follower() -> Protocol {
+    let mut state =
+        LogState { hard_state: HardState { term: Term(1), ..HardState::default() }, ..LogState::default() };
+    (1..=3).for_each(|index| state.push(&command(index)));
+    let config = Config { skip_panics: Some(true), ..Config::default() };
+    Protocol::new(NodeId(1), &config, 1, Time(0), state, members()).with_snapshots(None)
+}
+
+fn receive(raft: &mut Protocol, message: Message) -> Vec<Effect> {
+    raft.step(Time(0), Input::Receive { from: NodeId(2), identity: SenderIdentity::default(), message })
+        .into_iter()
+        .collect()
+}
+
+fn append(entries: Vec<Entry>, leader_commit: u64) -> AppendEntries {
+    let (entries, leader_commit) = (entries.into(), LogIndex(leader_commit));
+    AppendEntries {
+        term: Term(1),
+        prev_log_id: id(3),
+        entries,
+        leader_commit,
+        round: 0,
+        match_index: LogIndex(0),
+    }
+}
+
+#[test]
+fn a_hold_that_arrives_during_a_disk_read_keeps_its_command_from_the_state_machine() {
+    let mut raft = follower();
+    let effects = receive(&mut raft, Message::AppendEntries(append(Vec::new(), 3)));
+    assert!(effects.iter().any(|it| matches!(it, Effect::ReadLog { last: LogIndex(3), .. })), "{effects:?}");
+    let hold = Entry::new(id(4), Payload::Membership(decided(Verdict::Held).into()));
+    receive(&mut raft, Message::AppendEntries(append(vec![hold], 3)));
+    let entries = Vec::from_iter((1..=3).map(command)).into();
+    let effects = raft.step(Time(0), Input::LogRead { reader: LogReader::Applier, entries });
+    assert!(effects.contains(&Effect::Apply(vec![command(1)].into())), "{effects:?}");
+}
+
+#[test]
+fn a_snapshot_that_has_skipped_a_command_does_not_commit_it_before_the_decision_arrives() {
+    for (membership, commit) in [(members(), 3), (decided(Verdict::Skipped), 0)] {
+        let mut raft = follower();
+        let snapshot =
+            SnapshotMeta { id: 1, last: id(3), membership: membership.into(), ..SnapshotMeta::default() };
+        let chunk = InstallSnapshot { term: Term(1), snapshot, offset: 0, data: Bytes::new(), done: true };
+        receive(&mut raft, Message::InstallSnapshot(chunk));
+        assert_eq!(raft.commit_index(), LogIndex(commit));
+    }
+}
+
+#[test]
+fn a_committed_hold_keeps_its_command_from_the_state_machine_until_the_next_leader_releases_it() {
+    let mut raft = follower();
+    let hold = Entry::new(id(4), Payload::Membership(decided(Verdict::Held).into()));
+    receive(&mut raft, Message::AppendEntries(append(vec![hold], 4)));
+    assert_eq!(raft.last_applicable(), LogIndex(1));
+    elect(&mut raft);
+    acknowledge(&mut raft);
+    acknowledge(&mut raft);
+    assert_eq!(raft.membership().decision().unwrap().verdict, Verdict::Released);
+    assert_eq!(raft.last_applicable(), LogIndex(u64::MAX));
+}
+
+#[test]
+fn a_removed_node_applies_no_later_command() {
+    let mut raft = follower();
+    let others = Membership::new((2..=3).map(|node| (NodeId(node), format!("node-{node}")))).unwrap();
+    let entries = vec![Entry::new(id(4), Payload::Membership(others.into())), command(5)];
+    receive(&mut raft, Message::AppendEntries(append(entries, 5)));
+    assert_eq!(raft.last_applicable(), LogIndex(4));
+}
+
+#[test]
+fn a_report_admits_that_an_earlier_run_may_have_applied_stored_or_lost_entries() {
+    let mut raft = follower();
+    assert_eq!(raft.last_touched(), id(3));
+    raft.hard_state = raft.hard_state.fenced().unwrap();
+    follow_term(&mut raft, 3);
+    assert!(raft.fence().is_none() && raft.last_touched() > id(99));
+}
+
+fn flush(raft: &mut Protocol) {
+    while !raft.log.is_idle() {
+        raft.step(Time(0), Input::Flushed { sequence: raft.log.flushed_sequence() + 1 });
+    }
+}
+
+fn follow_term(raft: &mut Protocol, term: u64) {
+    let entries = vec![Entry::new(LogId::new(Term(term), LogIndex(4)), Payload::Noop)];
+    receive(raft, Message::AppendEntries(AppendEntries { term: Term(term), ..append(entries, 0) }));
+    flush(raft);
+}
+
+fn elect(raft: &mut Protocol) {
+    raft.start_election(true);
+    raft.step(Time(0), Input::Tick);
+    flush(raft);
+    let vote = RequestVoteReply { term: raft.term(), vote_granted: true, pre_vote: false };
+    receive(raft, Message::RequestVoteReply(vote));
+    assert!(raft.leadership().is_some());
+}
+
+/// Commits the whole log of a leader.
+fn acknowledge(raft: &mut Protocol) {
+    flush(raft);
+    let (term, outcome) = (raft.term(), AppendOutcome::Matched { match_index: raft.log.last().index });
+    let reply = AppendEntriesReply { term, round: 0, fenced: false, readiness: raft.readiness(), outcome };
+    receive(raft, Message::AppendEntriesReply(reply));
+}
+
+/// These bytes are a stored format: the tag, the length, and the map from terms to bounds.
+#[test]
+fn a_skip_needs_a_lower_bound_for_each_term_since_its_command() {
+    for (handover, doubt) in [
+        (&[1, 18, 5, 2, 1, 1, 3, 1][..], None),
+        (&[1, 18, 5, 2, 1, 2, 3, 1], Some(Term(1))),
+        (&[1, 18, 3, 1, 1, 1], Some(Term(3))),
+        (&[1, 18, 3, 1, 3, 1], Some(Term(1))),
+    ] {
+        let mut raft = follower().with_handover(handover);
+        assert_eq!(raft.handover().unwrap(), handover);
+        follow_term(&mut raft, 3);
+        elect(&mut raft);
+        assert_eq!(raft.term_in_doubt(id(2)), doubt);
+        raft.commit_to(LogIndex(2));
+        assert!(raft.term_in_doubt(id(2)).is_some());
+    }
+}
+
+#[test]
+fn a_leader_applies_first_only_after_it_has_committed_in_its_term() {
+    let mut raft = follower();
+    elect(&mut raft);
+    acknowledge(&mut raft);
+    raft.step(Time(0), Input::StepDown);
+    elect(&mut raft);
+    assert_eq!((raft.commit_index(), raft.last_applicable()), (LogIndex(4), LogIndex(0)));
+    acknowledge(&mut raft);
+    assert_eq!(raft.last_applicable(), LogIndex(u64::MAX));
+}
+
+#[test]
+fn the_read_of_a_follower_covers_earlier_terms_and_all_that_the_leader_has_begun() {
+    let mut raft = follower();
+    elect(&mut raft);
+    raft.step(Time(0), Input::Propose { commands: vec![Bytes::new(); 3] });
+    acknowledge(&mut raft);
+    assert_eq!(raft.follower_read_index(raft.commit_index()), LogIndex(7));
+    for (begun, read_index) in [(0, 4), (6, 6)] {
+        raft.step(Time(0), Input::ApplyBegun { index: LogIndex(begun) });
+        assert_eq!(raft.follower_read_index(raft.commit_index()), LogIndex(read_index));
+    }
+}

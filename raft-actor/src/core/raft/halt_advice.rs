@@ -1,0 +1,49 @@
+//! Tells an operator why a node waits at a failed entry, and what to do.
+
+use super::Raft;
+use crate::membership::decision::ApplyFailure;
+
+impl Raft {
+    pub(crate) fn halt_error(&self) -> Option<String> {
+        // A witness has no failure of its own, but it can be the leader.
+        let own = self.protocol.halt().map(|(failure, _)| failure);
+        own.or_else(|| self.protocol.open_failure()).map(|failure| self.describe_halt(failure))
+    }
+
+    pub(crate) fn describe_halt(&self, ApplyFailure { entry, command, reason, .. }: &ApplyFailure) -> String {
+        let (node, index) = (self.protocol.id(), entry.index);
+        let reason = if reason.is_empty() { "the log of a member has the cause" } else { reason };
+        let was_applied = self.protocol.was_applied(*entry);
+        let build = if was_applied { "the previous build or a fixed one" } else { "a fixed build" };
+        if command.is_none() {
+            return format!(
+                "node {node} cannot apply the entry at index {index}, because `fire` or other code outside \
+                 of a command has failed ({reason}); no skip helps, so start {build}"
+            );
+        }
+        let problem = format!("node {node} cannot apply the command at index {index} ({reason})");
+        if self.protocol.is_recovering() {
+            return format!(
+                "{problem}; start {build}, or stop this recovered node and run `raft-storage \
+                 skip-command DIR --index {index}`"
+            );
+        }
+        let Some(obstacle) = self.protocol.missing_proof() else {
+            return format!("{problem}, and waits for a skip or a snapshot");
+        };
+        if let Err(refusal) = self.protocol.failure_to_skip(index) {
+            return format!("{problem}, and does not skip it, because {refusal}");
+        }
+        if was_applied {
+            return format!(
+                "{problem}, and does not skip it, because a node has applied it before, and a client may \
+                 have seen it succeed; start {build} on a voter, which loses nothing"
+            );
+        }
+        let option = self.protocol.group().map(|group| format!(" --group {group}")).unwrap_or_default();
+        format!(
+            "{problem}, and does not skip it, because {obstacle}; start a fixed build on a voter, or run \
+             `raftctl skip {index}{option}`, which discards the command even if a client has seen it succeed"
+        )
+    }
+}
