@@ -164,6 +164,10 @@ pub struct Status {
     /// The nodes without data groups to which this leader of group 0 would give those of a dead node.
     #[serde(default)]
     pub vacant_nodes: BTreeSet<NodeId>,
+    /// Why this leader does not take its next step of `self_repair`. The text continues "the leader waits".
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repair_waits: Option<String>,
     /// The peers that this leader has left behind for `voter_timeout`.
     #[serde(skip)]
     pub(crate) stuck_peers: BTreeSet<NodeId>,

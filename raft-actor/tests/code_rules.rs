@@ -289,16 +289,7 @@ fn setters(part: &str) -> Vec<String> {
 fn only_a_step_changes_a_running_core() {
     // Only the test kit calls `reseed`.
     assert_eq!(setters("raft"), ["reseed", "step", "step_batch"], "add an `Input` instead");
-    let stages = [
-        "begin_step",
-        "decide",
-        "end_step",
-        "handle",
-        "perform",
-        "record_decisions",
-        "record_members",
-        "reseed",
-    ];
+    let stages = ["begin_step", "decide", "end_step", "handle", "perform", "reseed"];
     assert_eq!(setters("protocol"), stages, "add an `Action` instead");
 }
 

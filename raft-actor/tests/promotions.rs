@@ -123,9 +123,13 @@ fn earlier_releases_skip_the_record_of_removed_nodes() {
 
 #[test]
 fn earlier_releases_skip_the_record_of_the_plan() {
+    check_stored_plan(r#"{"size":3,"stand_ins":{"4":1},"successors":{"4":1}}"#);
+    check_stored_plan(r#"{"size":3,"stand_ins":{},"successors":{},"lent_data":{"4":1}}"#);
+}
+
+fn check_stored_plan(plan: &str) {
     let extra =
         |address: &str| [&[1, address.len() as u8][..], address.as_bytes(), &[2, 0, 1, 0, 0]].concat();
-    let plan = r#"{"size":3,"stand_ins":{"4":1},"successors":{"4":1}}"#;
     let (voter, learner) = (vec![1, 1, b'a', 0, 0, 1, 0, 0], vec![4, 1, b'b', 1, 0, 1, 0, 0]);
     let stored =
         [vec![4], extra("removed: 2"), extra(&format!("plan: {plan}")), voter, learner, vec![0, 1, 0]]

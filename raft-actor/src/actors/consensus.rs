@@ -166,7 +166,6 @@ impl Actor for Consensus {
         if !self.shutdown.is_stopped() {
             self.step(now);
             if now >= self.next_check {
-                self.peers.stalled.sample(&self.raft, now, self.config.election_timeout_max);
                 self.check_clients(now);
                 self.step(now);
             }
@@ -463,7 +462,7 @@ impl Consensus {
         if let Some(impairment) = self.unusable.impairment() {
             self.clients.reject_writes(&impairment.reason, |command| (impairment.affects)(command));
         }
-        if let Some(reason) = self.peers.stalled.lack_of_space(&self.raft) {
+        if let Some(reason) = self.raft.lack_of_space() {
             self.clients.reject_writes(self.reports.storage.log_full().unwrap_or(&reason), |_| true);
         }
     }
@@ -526,7 +525,6 @@ impl Consensus {
         Status {
             is_stopping: !self.shutdown.is_running(),
             is_housekeeping: self.turns.is_active(),
-            stalled_peers: self.peers.stalled.among(&status),
             unreachable: self.peers.unreachable(),
             refusal: self.peers.rejections.refusal(&self.raft),
             is_disk_replaced: self.peers.rejections.is_disk_replaced(self.raft.id()),

@@ -56,11 +56,12 @@ impl Raft {
         }
         protocol.decide(has_tick);
         autopilot.watch(protocol);
-        protocol.record_members();
-        autopilot.repair(protocol).into_iter().for_each(|action| protocol.perform(action));
-        protocol.record_decisions();
-        autopilot.promote(protocol).into_iter().for_each(|action| protocol.perform(action));
-        autopilot.delay(protocol).into_iter().for_each(|action| protocol.perform(action));
+        if let Some(action) = autopilot.move_leadership(protocol) {
+            protocol.perform(action);
+        }
+        if let Some(action) = autopilot.change_roles(protocol) {
+            protocol.perform(action);
+        }
         protocol.end_step(effects);
     }
 

@@ -17,6 +17,9 @@ pub(crate) struct Plan {
     pub(crate) stand_ins: BTreeMap<NodeId, NodeId>,
     /// Each node that is gone, and the node that takes over its data groups.
     pub(crate) successors: BTreeMap<NodeId, NodeId>,
+    /// Each node that was away while others stopped, and the node that has its data groups until it returns.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) lent_data: BTreeMap<NodeId, NodeId>,
     /// The nodes that have got a successor although they responded, because they were stuck in a data group.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) unfit: BTreeSet<NodeId>,
@@ -37,6 +40,7 @@ impl Plan {
         let stays = |old: &NodeId, new: &mut NodeId| ![*old, *new].contains(&step.node());
         if !matches!(step, MembershipStep::SetAddress { .. } | MembershipStep::SetPriority { .. }) {
             self.stand_ins.retain(stays);
+            self.lent_data.retain(stays);
         }
         if matches!(step, MembershipStep::Remove { .. }) {
             self.successors.retain(stays);

@@ -13,18 +13,16 @@ use super::{
 use crate::{
     node::ImpairmentWatch,
     runtime::{sleep, timeout, until},
-    status::Status,
-    types::Role,
 };
 
-/// While the replica has an unreadable shard, transfers leadership. Ends with the replica.
+/// Tells the core and the status whether the replica has an unreadable shard. Ends with the replica.
 pub(super) async fn watch(router: Arc<Router>, replica: Replica, impairment: ImpairmentWatch) {
     let follow = async {
         loop {
             impairment.wait_for(Option::is_some).await;
             replica.watch_impairment(impairment.clone());
             while impairment.get().is_some() {
-                react(&router, &replica).await;
+                timeout(router.runtime(), WAIT_MAX, report_snapshot_error(&replica)).await;
                 let pause = sleep(router.runtime(), router.config.election_timeout_max);
                 until(impairment.wait_for(Option::is_none), pause).await;
             }
@@ -34,16 +32,6 @@ pub(super) async fn watch(router: Arc<Router>, replica: Replica, impairment: Imp
         }
     };
     let _: Option<()> = until(replica.stopped(), follow).await;
-}
-
-async fn react(router: &Router, replica: &Replica) {
-    let status: Status = replica.status().await;
-    if status.role == Role::Leader {
-        // The successor responds, and can read all shards. Without such a member, this node keeps leading.
-        let _ = replica.transfer_leadership(None).await;
-    }
-    // The snapshot may wait for those of other groups, which must not delay the next transfer.
-    timeout(router.runtime(), WAIT_MAX, report_snapshot_error(replica)).await;
 }
 
 /// Takes a snapshot that is expected to fail, which puts the reason into the status.

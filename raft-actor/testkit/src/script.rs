@@ -23,6 +23,7 @@
 //! | `change n1 add-learner n4, promote n5` | one change; also `demote`, `remove`, `set-address n4 there` |
 //! | `change n1 add-witness n4, set-priority n5 7` | the same for witnesses and priorities |
 //! | `snapshot n1` | n1 takes a snapshot now |
+//! | `roles` | shows the members of the leader, and why it waits with its next repair |
 //! | `stall n1`, `resume n1` | pauses or resumes n1's state machine |
 //! | `unreachable n1 n2` | reports to n1 that its link to n2 broke |
 //! | `exited n1 n2` | reports to n1 that the process of n2 has exited |
@@ -43,7 +44,7 @@
 //! | `copy n1`, `put-back n1` | copies n1's disk; replaces the disk with the copy while n1 is down |
 //! | `damage n1 5` | while n1 is down, removes its log from entry 5 on, as a repair does, and fences n1 |
 //!
-//! `quietly` before a command shows only role changes of nodes and replies to clients.
+//! `quietly` before a command shows only role changes of nodes, repairs, and replies to clients.
 //!
 //! # Settings of a cluster
 //!
@@ -52,7 +53,7 @@
 //! nodes with `receive`. The other settings are keys of [`Config`](raft_actor::config::Config):
 //! `append_entries_max`, `append_bytes_max`, `inflight_max`, `inflight_bytes_max`, `log_cache_bytes_max`,
 //! `snapshot_entries`, `snapshot_chunk_bytes`, `trailing_entries`, `promotion_lag_max`, `lease_reads`,
-//! `clock_drift_percent_max`.
+//! `clock_drift_percent_max`, `voter_timeout`, and `voters`, which also turns `self_repair` on.
 
 mod notation;
 mod prepare;

@@ -5,6 +5,7 @@ mod cache;
 mod cluster_time;
 mod hostile;
 mod identity;
+mod leadership;
 mod log;
 mod membership;
 mod schedule;

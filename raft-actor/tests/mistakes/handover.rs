@@ -97,6 +97,55 @@ fn a_rolling_restart_ends_with_the_same_voters_and_copies_no_shards() {
     }
 }
 
+/// Returns the permutation of the nodes with this number.
+fn order(nodes: u64, mut number: usize) -> Vec<u64> {
+    let mut left = Vec::from_iter(1..=nodes);
+    Vec::from_iter((1..=left.len()).rev().map(|count| {
+        let place = number % count;
+        number /= count;
+        left.remove(place)
+    }))
+}
+
+#[test]
+fn a_cluster_that_stops_and_starts_in_any_order_returns_to_its_placement() {
+    for (nodes, orders) in [(4, (0..24).step_by(1)), (5, (0..120).step_by(11))] {
+        sharded(&ALL, async |site| {
+            site.start_spares(&Vec::from_iter(4..=nodes)).await;
+            for number in orders.clone() {
+                let (stops, starts) = (order(nodes, number), order(nodes, number * 7 + 3));
+                println!("stopping {stops:?}, and starting {starts:?}");
+                for id in stops {
+                    site.shut_down(id).await;
+                }
+                for id in starts {
+                    site.start(&[id]).await;
+                    site.sleep(number as u64 % 3 * 1000).await;
+                }
+                site.sleep(5000).await;
+                site.await_data_on(ALL).await;
+                site.await_health().await;
+                site.assert_serve(&ALL).await;
+                assert_eq!(site.voters().await, ALL);
+            }
+        });
+    }
+}
+
+#[test]
+fn a_spare_keeps_the_vote_and_the_data_of_a_node_that_returns_after_the_timeout() {
+    sharded(&ALL, async |site| {
+        site.start_spares(&[4]).await;
+        site.shut_down(1).await;
+        site.shut_down(2).await;
+        site.start(&[2]).await;
+        site.sleep(610_000).await;
+        site.start(&[1]).await;
+        site.sleep(10_000).await;
+        assert_eq!((site.voters().await, site.data().await), (vec![2, 3, 4], vec![vec![2, 3, 4]; 2]));
+    });
+}
+
 #[test]
 fn a_vote_returns_through_a_second_stand_in_but_not_after_the_timeout() {
     plain(&ALL, async |site| {

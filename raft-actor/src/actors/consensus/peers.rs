@@ -12,17 +12,13 @@ mod identity;
 mod moves;
 mod outdated_members;
 mod rejections;
-mod stalled_peers;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use self::{
-    addresses::Addresses, moves::Moves, outdated_members::OutdatedMembers, rejections::Rejections,
-    stalled_peers::StalledPeers,
-};
+use self::{addresses::Addresses, moves::Moves, outdated_members::OutdatedMembers, rejections::Rejections};
 use crate::{
     actors::{expected_disk::ExpectedDisk, messages::ToReplicator},
     config::Config,
@@ -49,7 +45,6 @@ pub(crate) struct Peers {
     moves: Moves,
     outdated_members: OutdatedMembers,
     pub(super) rejections: Rejections,
-    pub(super) stalled: StalledPeers,
 }
 
 struct Peer {
@@ -83,7 +78,6 @@ impl Peers {
             moves: Moves::default(),
             outdated_members: OutdatedMembers::new(config),
             rejections: Rejections::new(config),
-            stalled: StalledPeers::default(),
         };
         peers.follow_members(raft);
         peers

@@ -1,4 +1,4 @@
-//! Whether the members work, as their leader sees it.
+//! Whether the members work, as their leader sees it. Roles, turns and the status all use this.
 //!
 //! A response proves little: a node also responds while its disk is full or hangs, and while its state
 //! machine hangs. So the leader measures the time since a member was last up to date, or has stored more.
@@ -10,6 +10,9 @@ use crate::{
     core::protocol::{Follower, Protocol},
     types::{LogIndex, NodeId, Role, Term, Time},
 };
+
+/// The status names a stalled peer after this many election timeouts.
+const STALL_TIMEOUTS: u32 = 3;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Health {
@@ -26,6 +29,8 @@ pub(super) struct Activity {
     watched_since: Option<Time>,
     /// The last response that has shown progress.
     progressed_at: Option<Time>,
+    /// Since when the peer responds, but stores none of the entries that it lacks.
+    stalled_since: Option<Time>,
     /// The first response of an empty node with the peer's id, until the peer itself responds.
     empty_since: Option<Time>,
     match_index: LogIndex,
@@ -44,9 +49,11 @@ pub(super) struct Activity {
 }
 
 impl Activity {
-    fn watch(&mut self, view: &Protocol, peer: &Follower) {
-        let follows = peer.match_index > self.match_index || peer.match_index >= view.commit_index();
-        if (follows && self.is_able(view, peer)) || peer.snapshot_bytes > self.snapshot_bytes {
+    fn watch(&mut self, view: &Protocol, node: NodeId, peer: &Follower) {
+        let stores = peer.match_index > self.match_index || peer.match_index >= view.last_log_id().index;
+        let is_stalled = !stores && !peer.replaces_log && view.responds(node);
+        self.stalled_since = is_stalled.then(|| self.stalled_since.unwrap_or(view.now()));
+        if (stores && self.is_able(view, peer)) || peer.snapshot_bytes > self.snapshot_bytes {
             (self.progressed_at, self.snapshot_bytes) = (peer.last_reply, peer.snapshot_bytes);
         }
         self.watched_since.get_or_insert(view.now());
@@ -100,7 +107,7 @@ impl Health {
     pub(super) fn watch(&mut self, view: &Protocol) {
         self.peers.retain(|node, _| view.peers().contains_key(node));
         for node in view.peers().keys() {
-            self.update(view, *node, |activity, peer| activity.watch(view, peer));
+            self.update(view, *node, |activity, peer| activity.watch(view, *node, peer));
         }
         if view.config().voters == 0 {
             return;
@@ -117,7 +124,24 @@ impl Health {
         }
     }
 
-    /// Call this only on a leader, and for a member.
+    fn stalled_for(&self, view: &Protocol, timeouts: u32) -> impl Iterator<Item = (NodeId, Follower)> {
+        self.peers.iter().filter(|(_, it)| it.stalled_since.is_some()).filter_map(move |(node, _)| {
+            let (activity, peer) = self.get(view, *node)?;
+            let limit = view.config().election_timeout_max.saturating_mul(timeouts);
+            let has_lasted = view.now().since(activity.stalled_since?) >= limit;
+            (has_lasted && peer.match_index == activity.match_index).then_some((*node, peer))
+        })
+    }
+
+    pub(super) fn stalled_peers(&self, view: &Protocol) -> impl Iterator<Item = NodeId> {
+        self.stalled_for(view, STALL_TIMEOUTS).map(|(node, _)| node)
+    }
+
+    /// A follower can't report that its log is full, but it then stalls and declines leadership at once.
+    pub(super) fn full_peers(&self, view: &Protocol) -> impl Iterator<Item = NodeId> {
+        self.stalled_for(view, STALL_TIMEOUTS - 1).filter(|(_, peer)| peer.is_blocked).map(|(node, _)| node)
+    }
+
     pub(super) fn member(&self, view: &Protocol, node: NodeId) -> Member {
         let (config, now) = (view.config(), view.now());
         let common =

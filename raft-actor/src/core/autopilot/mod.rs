@@ -2,9 +2,10 @@
 //! that the protocol checks. So no safety rule depends on it.
 //!
 //! [`health`] observes the members, and [`notices`] adds what they tell the leader. From that, [`roles`]
-//! chooses the next change of the membership.
+//! chooses the next change of the membership, and [`leadership`] when another node should lead.
 
 mod health;
+mod leadership;
 mod notices;
 mod roles;
 mod turns;
@@ -14,7 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) use self::turns::TurnView;
 use self::{
     health::Health,
-    roles::{Cluster, Gate, Handover, Member, Wanted},
+    leadership::{Candidate, Handicap, Leader, next_move},
+    roles::{Cluster, Gate, Handover, Member, Wanted, next_change},
 };
 use super::protocol::{Action, Protocol};
 use crate::{
@@ -29,6 +31,11 @@ pub(super) struct Autopilot {
     data_nodes: BTreeSet<NodeId>,
     /// In group 0, the last report about each member that is stuck in a data group.
     stuck_nodes: BTreeMap<NodeId, (GroupId, Time)>,
+    /// The requests of the current step.
+    handover: Option<Handover>,
+    turn: Option<NodeId>,
+    /// The end of the pause after the last leadership transfer.
+    rests_until: Time,
 }
 
 impl Autopilot {
@@ -38,19 +45,52 @@ impl Autopilot {
         }
     }
 
-    pub(super) fn repair(&self, view: &Protocol) -> Option<Action> {
-        (view.role() == Role::Leader && view.config().self_repair).then_some(())?;
-        roles::repair(&self.cluster(view, None), view.is_heartbeat_due())?.ok()
+    /// Roles change at heartbeats, or on request, so that the other steps stay cheap.
+    pub(super) fn change_roles(&mut self, view: &Protocol) -> Option<Action> {
+        let has_task = || view.config().self_repair || !view.membership().pending_promotions().is_empty();
+        if self.handover.is_none() && !(view.is_heartbeat_due() && has_task()) {
+            return None;
+        }
+        let handover = self.handover.take();
+        next_change(&self.cluster(view, handover))?.ok()
     }
 
-    pub(super) fn promote(&self, view: &Protocol) -> Option<Action> {
-        (view.role() == Role::Leader && !view.membership().pending_promotions().is_empty()).then_some(())?;
-        roles::promote(&self.cluster(view, None))?.ok()
+    pub(super) fn move_leadership(&mut self, view: &Protocol) -> Option<Action> {
+        let turn = self.turn.take();
+        if view.role() != Role::Leader {
+            return None;
+        }
+        let (handicap, transfer) = (Handicap::of(view), view.is_transfer_planned());
+        if transfer.is_some() {
+            self.rests_until = view.now().after(view.config().election_timeout_max);
+        } else if handicap.is_none() && turn.is_none() {
+            return None;
+        }
+        let candidate = view.best_successor().map(|node| Candidate {
+            node,
+            has_log: view.follower(node).is_some_and(|it| it.match_index == view.last_log_id().index),
+            works: self.health.member(view, node).works,
+        });
+        next_move(Leader {
+            handicap,
+            turn,
+            candidate,
+            is_transfer_planned: transfer,
+            has_rested: view.now() >= self.rests_until,
+            is_cluster_healthy: self.health.is_cluster_healthy(view),
+        })
     }
 
-    pub(super) fn delay(&self, view: &Protocol) -> Option<Action> {
-        (view.has_planned_transfer() && !self.health.is_cluster_healthy(view))
-            .then_some(Action::DelayTransfer)
+    /// Returns an error for new writes if no quorum can store them.
+    pub(super) fn lack_of_space(&self, view: &Protocol) -> Option<String> {
+        let node = self.health.full_peers(view).next()?;
+        let is_full = |node| self.health.full_peers(view).any(|full| full == node);
+        view.membership().is_quorum_impossible(is_full).then(|| {
+            format!(
+                "no quorum stores new writes; check whether the disk of node {node} is full, and run \
+                 `raftctl health`"
+            )
+        })
     }
 
     /// Collects the wanted and the observed state of a leader's group.
@@ -78,7 +118,8 @@ impl Autopilot {
             data_nodes: &self.data_nodes,
             observed: members.nodes().map(|node| (node, member(node))).collect(),
             leader: view.id(),
-            is_leader_new: view.serving_for(view.now()) < Some(config.election_timeout_max),
+            is_leader_new: view.serving_for(view.now()) < Some(config.election_timeout_max)
+                || view.leading_term().is_none(),
             gate,
         }
     }
@@ -89,6 +130,11 @@ impl Autopilot {
         }
         let cluster = self.cluster(view, None);
         let nodes = || cluster.members.nodes();
+        // A closed gate does not show whether the leader wants a change.
+        if view.config().self_repair && cluster.gate != Gate::Closed {
+            status.repair_waits = next_change(&cluster).and_then(Result::err).map(|wait| wait.to_string());
+        }
+        status.stalled_peers.extend(self.health.stalled_peers(view));
         status.spares.extend(cluster.spares());
         status.vacant_nodes.extend(cluster.vacant_nodes());
         status.stuck_peers.extend(nodes().filter(|node| cluster.member(*node).is_dead));

@@ -65,9 +65,9 @@ impl Autopilot {
             }
             Input::DataNodes { nodes } => self.data_nodes.clone_from(nodes),
             Input::TakeOver { old, new, address } => {
-                let handover = Some(Handover { old: *old, new: *new, address: address.clone() });
-                return super::roles::hand_over(&self.cluster(view, handover))?.ok();
+                self.handover = Some(Handover { old: *old, new: *new, address: address.clone() });
             }
+            Input::PlannedTransfer { to } => self.turn = Some(*to),
             Input::Absent { nodes } => return self.tell_leader(view, Extensions::of(&Absent(nodes.clone()))),
             Input::Stuck { nodes } => return self.tell_leader(view, Extensions::of(&Stuck(nodes.clone()))),
             Input::Stopping => {

@@ -6,6 +6,8 @@ mod repairs;
 mod spares;
 mod stand_ins;
 mod successors;
+#[cfg(test)]
+mod tests;
 
 pub(super) use self::{
     cluster::{Cluster, Gate, Handover, Member, Wanted},
@@ -16,32 +18,30 @@ use crate::{core::protocol::Action, types::NodeId};
 /// One step, the reason to wait, or `None` if the group is as wanted.
 type Next = Option<Result<Action, Wait>>;
 
-pub(super) fn repair(cluster: &Cluster, is_heartbeat_due: bool) -> Next {
-    let step = |next: Next| next.filter(Result::is_ok);
+pub(super) fn next_change(cluster: &Cluster) -> Next {
     match cluster.gate {
-        Gate::Closed => None,
-        Gate::Stranded => cluster.lend_vote_of_halted(),
-        Gate::Open => step(cluster.repair_lost_disk()).or_else(|| {
-            (is_heartbeat_due && cluster.wanted.uses_spares && cluster.quorum_advances()).then_some(())?;
-            let policies = [
-                Cluster::lend_vote,
-                Cluster::replace_dead_voter,
-                Cluster::return_vote,
-                Cluster::add_voters,
-                Cluster::choose_successor,
-                Cluster::end_succession,
-            ];
-            policies.into_iter().find_map(|policy| step(policy(cluster)))
-        }),
+        Gate::Closed => return Some(Err(Wait::Leader)),
+        Gate::Stranded => return cluster.lend_vote_of_halted().or(Some(Err(Wait::State))),
+        Gate::Open => {}
     }
-}
-
-pub(super) fn promote(cluster: &Cluster) -> Next {
-    (cluster.gate == Gate::Open).then(|| cluster.promote_pending())?
-}
-
-pub(super) fn hand_over(cluster: &Cluster) -> Next {
-    (cluster.gate == Gate::Open && cluster.quorum_advances()).then(|| cluster.hand_over())?
+    let replacement = match cluster.wanted.uses_spares {
+        // Votes come before data. For each, a replacement comes before the return of a loan.
+        true => first_step([
+            cluster.lend_vote(),
+            cluster.replace_dead_voter(),
+            cluster.end_loans(),
+            cluster.return_vote(),
+            cluster.add_voters(),
+            cluster.choose_successor(),
+            cluster.end_succession(),
+            cluster.return_data(),
+        ]),
+        false => cluster.hand_over(),
+    };
+    // Otherwise, the change would not commit, and the cluster could not recover without the spare.
+    let can_commit = || cluster.members.has_quorum(|node| cluster.member(node).makes_progress);
+    let replacement = replacement.map(|next| if can_commit() { next } else { Err(Wait::Quorum) });
+    first_step([cluster.repair_lost_disk(), cluster.promote_pending(), replacement])
 }
 
 /// Returns the first step, or else the first reason to wait.
@@ -52,6 +52,8 @@ fn first_step(choices: impl IntoIterator<Item = Next>) -> Next {
 /// Each text continues "the leader waits".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Wait {
+    #[error("until it can begin a change")]
+    Leader,
     #[error("until a quorum of the voters makes progress")]
     Quorum,
     #[error("for a voter that can apply the log")]

@@ -26,6 +26,11 @@ pub(crate) enum Action {
         node: NodeId,
         text: String,
     },
+    /// In a planned transfer, the leader first applies its whole log.
+    Transfer {
+        to: NodeId,
+        is_planned: bool,
+    },
     /// Keeps the leader from asking its successor for an election in this step.
     DelayTransfer,
     Send {
@@ -46,6 +51,7 @@ impl Protocol {
                 self.amend(Amendment::Roles(target), text);
             }
             Action::ForgetDisk { node, text } => self.amend(Amendment::ForgetDisk(node), Some(text)),
+            Action::Transfer { to, is_planned } => self.start_transfer(Some(to), is_planned),
             Action::DelayTransfer => {
                 if let Some(transfer) = self.leadership_mut().and_then(|it| it.transfer.as_mut()) {
                     transfer.is_delayed = true;

@@ -68,6 +68,8 @@ mod size;
 mod skip;
 #[path = "additions/skip_decisions.rs"]
 mod skip_decisions;
+#[path = "additions/slow_disks.rs"]
+mod slow_disks;
 #[path = "additions/space.rs"]
 mod space;
 #[path = "additions/stalls.rs"]

@@ -43,8 +43,7 @@ impl Protocol {
             Input::Read { id } => self.read(id),
             Input::LeaseRead { id } => self.read_by_lease(id),
             Input::ReadWithin { id, bound } => self.read_within(id, bound),
-            Input::Transfer { to } => self.start_transfer(to),
-            Input::PlannedTransfer { to } => self.start_planned_transfer(to),
+            Input::Transfer { to } => self.start_transfer(to, false),
             Input::ChangeMembership { id, change } => self.change_membership(id, &change),
             // thesis §6.4.1: a lease is safe only if no follower starts an election early.
             Input::StartElection if self.config.lease_reads && self.has_live_leader() => {}
@@ -95,7 +94,8 @@ impl Protocol {
             Input::StateLost => self.state_lost(),
             Input::SkipCommand { id, index } => self.skip_command(id, index),
             // No rule of the protocol depends on these.
-            Input::PeerBusy { .. }
+            Input::PlannedTransfer { .. }
+            | Input::PeerBusy { .. }
             | Input::Stopping
             | Input::DataNodes { .. }
             | Input::Absent { .. }
@@ -115,18 +115,12 @@ impl Protocol {
         self.lift_fence();
         self.advance_commit();
         self.watch_disk();
-    }
-
-    pub(crate) fn record_members(&mut self) {
         self.continue_change();
         self.record_incarnations();
         if self.config.self_repair {
             self.join_if_yielded();
             self.join_if_restored_again();
         }
-    }
-
-    pub(crate) fn record_decisions(&mut self) {
         self.raise_version();
         if !self.log.decisions().is_empty() {
             self.follow_decisions();
@@ -134,16 +128,15 @@ impl Protocol {
         if self.leadership().is_some_and(|it| it.is_heartbeat_due) || self.is_decision_pending() {
             self.decide_failure();
         }
-    }
-
-    pub(crate) fn end_step(&mut self, effects: &mut Effects) {
         if self.skip.is_some() {
             self.skip_indexes();
         }
         self.write_due_time();
         self.update_peers();
+    }
+
+    pub(crate) fn end_step(&mut self, effects: &mut Effects) {
         self.leave_if_removed();
-        self.replace_unready_leader();
         self.confirm_reads();
         if self.snapshots.failure.is_some() {
             self.retry_snapshot();

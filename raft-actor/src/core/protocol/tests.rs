@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 
-use super::Protocol;
+use super::{Action, Protocol};
 use crate::{
     config::Config,
     core::{Effect, Input, LogReader},
     entry::{Entry, LogState, Payload, SnapshotMeta},
     membership::{
-        Membership,
+        Membership, MembershipChange,
         decision::{ApplyFailure, Decision, Verdict},
     },
     message::{AppendEntries, AppendEntriesReply, AppendOutcome, InstallSnapshot, Message, RequestVoteReply},
@@ -21,8 +21,6 @@ impl Protocol {
         self.begin_step(now, &mut effects);
         self.handle(input);
         self.decide(true);
-        self.record_members();
-        self.record_decisions();
         self.end_step(&mut effects);
         effects
     }
@@ -200,4 +198,31 @@ fn the_read_of_a_follower_covers_earlier_terms_and_all_that_the_leader_has_begun
         raft.step(Time(0), Input::ApplyBegun { index: LogIndex(begun) });
         assert_eq!(raft.follower_read_index(raft.commit_index()), LogIndex(read_index));
     }
+}
+
+#[test]
+fn the_protocol_ignores_an_action_that_breaks_a_rule() {
+    let performs = |raft: &mut Protocol, change| {
+        let before = raft.last_log_id();
+        raft.perform(Action::Change { change, plan: None, text: None });
+        raft.last_log_id() > before
+    };
+    let demote = |node| MembershipChange::new().demote(NodeId(node));
+    let mut raft = follower();
+    assert!(!performs(&mut raft, demote(3)), "only a leader");
+    elect(&mut raft);
+    assert!(!performs(&mut raft, demote(3)), "only after a commit in its term");
+    acknowledge(&mut raft);
+    assert!(!performs(&mut raft, demote(2)), "only if the new voters respond");
+
+    raft.now = Time(0).after(raft.repair_wait());
+    let replies = Some((Time(0), raft.now));
+    raft.leadership_mut().unwrap().peers.get_mut(&NodeId(3)).unwrap().only_empty = replies;
+    assert!(raft.has_lost_disk(NodeId(3)));
+    raft.perform(Action::ForgetDisk { node: NodeId(3), text: String::new() });
+    assert_eq!(raft.last_log_id().index, LogIndex(4), "a voter keeps its incarnation");
+
+    acknowledge(&mut raft);
+    assert!(performs(&mut raft, demote(3)) && raft.membership().is_joint());
+    assert!(!performs(&mut raft, demote(2)), "one change at a time");
 }

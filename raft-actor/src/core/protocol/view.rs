@@ -48,8 +48,13 @@ impl Protocol {
         self.leadership().is_some_and(|leadership| leadership.is_heartbeat_due)
     }
 
-    pub(crate) fn has_planned_transfer(&self) -> bool {
-        self.leadership().and_then(|it| it.transfer.as_ref()).is_some_and(|transfer| transfer.is_planned)
+    pub(crate) fn is_impaired(&self) -> bool {
+        self.is_impaired
+    }
+
+    /// Returns `None` unless a transfer is in progress.
+    pub(crate) fn is_transfer_planned(&self) -> Option<bool> {
+        Some(self.leadership()?.transfer.as_ref()?.is_planned)
     }
 
     /// Returns how long this node has led, or `None` unless it leads and accepts writes.

@@ -62,7 +62,6 @@ forward! {
     pub(crate) fn stays_full(&self, now: Time) -> bool;
     pub(crate) fn can_replace(&self, index: LogIndex) -> bool;
     pub(crate) fn limited_transfers(&self) -> Option<u64>;
-    pub(crate) fn is_blocked(&self, peer: NodeId) -> bool;
     pub(crate) fn space_report(&self, log_disk: (u64, u64), snapshots: Option<u64>) -> Option<Input>;
 }
 
@@ -143,6 +142,10 @@ impl Raft {
             expected_incarnation: self.protocol.expected_incarnation(peer),
             vouched_incarnation: self.protocol.vouched_incarnation(peer),
         }
+    }
+
+    pub(crate) fn lack_of_space(&self) -> Option<String> {
+        self.autopilot.lack_of_space(&self.protocol)
     }
 
     pub(crate) fn turn_view(&self) -> TurnView {

@@ -72,6 +72,8 @@ pub(super) fn cluster(words: &[&str]) -> Result<(BareCores, Membership, Settings
             "trailing_entries" => config.trailing_entries = read_number(value)?,
             "promotion_lag_max" => config.promotion_lag_max = read_number(value)?,
             "clock_drift_percent_max" => config.clock_drift_percent_max = read_number(value)?,
+            "voters" => (config.self_repair, config.voters) = (true, read_number(value)?),
+            "voter_timeout" => config.voter_timeout = duration(value)?,
             "lease_reads" => config.lease_reads = value == "true",
             _ => return Err(format!("unknown setting `{key}`")),
         }

@@ -18,7 +18,7 @@ use raft_actor::{
     core::Input,
     membership::Membership,
     message::ReadId,
-    notation::show_mail,
+    notation::{show_mail, show_members},
     types::{LogIndex, NodeId},
 };
 
@@ -184,6 +184,11 @@ impl Play {
                     nodes()?.into_iter().filter_map(|id| self.cores.raft(id).map(|raft| (id, raft)));
                 let left = running.map(|(id, raft)| (id, raft.deadline().since(now).as_millis()));
                 left.map(|(id, left)| format!("n{id} is due in {left} ms")).collect()
+            }
+            "roles" => {
+                let status = self.cores.leader().ok_or("no node leads")?.status(now);
+                let wait = status.repair_waits.map(|it| format!(", and waits {it}")).unwrap_or_default();
+                vec![format!("n{} leads {}{wait}", status.id, show_members(&status.membership))]
             }
             "wire" => {
                 let mails = self.cores.wire.iter();

@@ -15,7 +15,7 @@ use raft_actor::{
 pub(super) fn is_loud(event: &Event) -> bool {
     use Effect::{
         EntriesLost, FenceLifted, MembershipChanged, MembershipRefused, PeerFenced, ProposalRefused,
-        ReadFailed, ReadReady, RoleChanged, SnapshotRefused, TransferEnded,
+        ReadFailed, ReadReady, RoleChanged, SelfRepair, SnapshotRefused, TransferEnded,
     };
     matches!(
         event,
@@ -25,6 +25,7 @@ pub(super) fn is_loud(event: &Event) -> bool {
                     | EntriesLost { .. }
                     | PeerFenced { .. }
                     | FenceLifted { .. }
+                    | SelfRepair { .. }
                     | ProposalRefused { .. }
                     | ReadReady { .. }
                     | ReadFailed { .. }

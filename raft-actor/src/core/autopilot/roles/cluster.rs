@@ -20,7 +20,7 @@ pub(crate) struct Cluster<'a> {
     pub(crate) data_nodes: &'a BTreeSet<NodeId>,
     pub(crate) observed: BTreeMap<NodeId, Member>,
     pub(crate) leader: NodeId,
-    /// A new leader may not have heard yet that a node stops.
+    /// A new leader may not have heard yet that a node stops, or have an outdated shard map.
     pub(crate) is_leader_new: bool,
     pub(crate) gate: Gate,
 }
@@ -84,10 +84,6 @@ pub(crate) struct Member {
 impl Cluster<'_> {
     pub(crate) fn member(&self, node: NodeId) -> Member {
         self.observed.get(&node).copied().unwrap_or_default()
-    }
-
-    pub(super) fn quorum_advances(&self) -> bool {
-        self.members.has_quorum(|node| self.member(node).makes_progress)
     }
 
     pub(super) fn describe_silence(&self, node: NodeId) -> String {

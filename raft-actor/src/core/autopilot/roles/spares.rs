@@ -38,7 +38,8 @@ impl Cluster<'_> {
             self.wanted.uses_spares && may_be_spare(self.members, *node) && self.can_get_vote(*node)
         };
         let mut spares = Vec::from_iter(self.members.learners().into_iter().filter(is_spare));
-        spares.sort_by_key(|node| Reverse(self.members.priority(*node)));
+        // Votes and data should be on the same nodes.
+        spares.sort_by_key(|node| Reverse((self.members.priority(*node), self.data_nodes.contains(node))));
         spares
     }
 

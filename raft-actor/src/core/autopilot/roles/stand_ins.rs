@@ -8,8 +8,7 @@ use std::collections::BTreeMap;
 use super::{Cluster, Next, Wait, cluster::record, first_step};
 use crate::{membership::MembershipChange, types::NodeId};
 
-/// Records that `new` takes the place of `old`. `loans` maps each lender to its borrower, and no node is
-/// both.
+/// Records that `new` takes the place of `old`. `loans` maps each lender to its borrower.
 pub(super) fn pass_on(loans: &mut BTreeMap<NodeId, NodeId>, old: NodeId, new: NodeId) {
     let borrower = loans.remove(&new).unwrap_or(new);
     match loans.values_mut().find(|node| **node == old) {
@@ -39,21 +38,26 @@ impl Cluster<'_> {
     }
 
     fn lend(&self, old: NodeId, new: NodeId, reason: &str) -> Next {
+        self.pass_vote(old, new, format!("gives the vote of node {old} to node {new}, because {reason}"))
+    }
+
+    fn pass_vote(&self, old: NodeId, new: NodeId, text: String) -> Next {
         let mut plan = self.members.plan().clone();
         pass_on(&mut plan.stand_ins, old, new);
-        let text = format!("gives the vote of node {old} to node {new}, because {reason}");
         self.step(MembershipChange::new().promote(new).demote(old), Some(plan), text)
     }
 
-    /// Ends one loan.
-    pub(super) fn return_vote(&self) -> Next {
-        let loans = &self.members.plan().stand_ins;
-        if let Some(old) = loans.keys().find(|old| self.member(**old).is_dead) {
-            let mut plan = self.members.plan().clone();
-            plan.stand_ins.remove(old);
-            return record(plan, None);
+    /// Lets the borrowers keep the votes and the data groups of dead lenders.
+    pub(super) fn end_loans(&self) -> Next {
+        let mut plan = self.members.plan().clone();
+        for loans in [&mut plan.stand_ins, &mut plan.lent_data] {
+            loans.retain(|lender, _| !self.member(*lender).is_dead);
         }
-        first_step(loans.iter().map(|(&old, &new)| {
+        if plan == *self.members.plan() { None } else { record(plan, None) }
+    }
+
+    pub(super) fn return_vote(&self) -> Next {
+        first_step(self.members.plan().stand_ins.iter().map(|(&old, &new)| {
             if self.is_leader_new || !self.can_get_vote(old) {
                 return Some(Err(Wait::Recovery(old)));
             }
@@ -62,7 +66,7 @@ impl Cluster<'_> {
                 return Some(Err(Wait::Voter(node)));
             }
             let text = format!("gives node {old} its vote back from node {new}, because it has returned");
-            self.step(MembershipChange::new().promote(old).demote(new), None, text)
+            self.pass_vote(new, old, text)
         }))
     }
 }

@@ -5,7 +5,8 @@
 //! exchanges the two nodes in one change. So no group ever has fewer voters.
 //!
 //! A node is gone after `voter_timeout`, even if it has stopped cleanly, because a restart must copy nothing.
-//! It is gone at once if another node is about to stop, and a group would then lose its quorum.
+//! It is gone at once if another node is about to stop, and a group would then lose its quorum. The whole
+//! cluster may be stopping, so that node only lends its groups, as it [lends its vote](super::stand_ins).
 //!
 //! Group 0 is small and mostly idle, so a node can work there while it has no space or memory for its data.
 //! So the node is also gone if the leader of a data group reports it as *stuck* for the same time.
@@ -15,7 +16,7 @@
 
 use std::cmp::Reverse;
 
-use super::{Cluster, Handover, Next, Wait, cluster::record, first_step};
+use super::{Cluster, Handover, Next, Wait, cluster::record, first_step, stand_ins::pass_on};
 use crate::{membership::MembershipChange, types::NodeId};
 
 // Group 0.
@@ -88,6 +89,10 @@ impl Cluster<'_> {
             None if !member.is_dead => "it is away, and another node wants to stop".to_owned(),
             _ => self.describe_silence(old),
         };
+        pass_on(&mut plan.lent_data, old, new);
+        if member.is_dead || member.stuck_in.is_some() {
+            plan.lent_data.remove(&old);
+        }
         record(plan, Some(format!("gives the data groups of node {old} to node {new}, because {cause}")))
     }
 
@@ -103,6 +108,31 @@ impl Cluster<'_> {
             };
             let mut plan = self.members.plan().clone();
             plan.successors.remove(&old);
+            record(plan, Some(text))
+        }))
+    }
+
+    /// A loan lasts until the groups are back, because the lender can stop again in between.
+    pub(super) fn return_data(&self) -> Next {
+        let plan = self.members.plan();
+        if self.is_leader_new || self.data_nodes.is_empty() || !plan.successors.is_empty() {
+            return None;
+        }
+        first_step(plan.lent_data.iter().map(|(&old, &new)| {
+            let mut plan = plan.clone();
+            if self.has_data(old) || !self.has_data(new) || self.is_unfit(old) {
+                plan.lent_data.remove(&old);
+                return record(plan, None);
+            }
+            // While another node is away, the lender may have to succeed that one.
+            let fails = |it: &NodeId| !self.can_take_data(*it) || self.member(*it).stopped_since.is_some();
+            let needed = self.members.nodes().filter(|it| self.has_data(*it) && *it != new);
+            if let Some(node) = [old].into_iter().chain(needed).find(fails) {
+                return Some(Err(Wait::Recovery(node)));
+            }
+            plan.successors.insert(new, old);
+            let text =
+                format!("gives node {old} its data groups back from node {new}, because it has returned");
             record(plan, Some(text))
         }))
     }

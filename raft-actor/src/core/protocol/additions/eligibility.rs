@@ -79,22 +79,9 @@ impl Protocol {
         self.own_membership().is_witness(self.id)
     }
 
-    /// If this leader is a witness, or cannot apply the log, transfers leadership as soon as a member that
-    /// can serve has the whole log.
-    pub(super) fn replace_unready_leader(&mut self) {
-        if self.role() != Role::Leader || self.can_serve() || !self.is_term_start_committed() {
-            return;
-        }
-        if self.awaits_reports() {
-            return;
-        }
-        let last = self.log.last().index;
-        let successor = self.best_successor();
-        let mut matches = self.match_indexes();
-        if matches.any(|(peer, match_index)| Some(peer) == successor && match_index == last) {
-            drop(matches);
-            self.start_transfer(successor);
-        }
+    /// Returns whether this leader is a witness or cannot apply the log, and has nothing left to do.
+    pub(crate) fn is_unready_leader(&self) -> bool {
+        !self.can_serve() && self.is_term_start_committed() && !self.awaits_reports()
     }
 
     /// Returns the snapshot to send to a peer, or `None` if this leader has none that the peer can use.

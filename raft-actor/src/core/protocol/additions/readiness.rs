@@ -71,7 +71,7 @@ impl Protocol {
     }
 
     /// Returns whether this node can answer clients when it leads. If not, it should not lead for long.
-    pub(crate) fn can_serve(&self) -> bool {
+    pub(super) fn can_serve(&self) -> bool {
         !self.is_witness()
             && self.needed_snapshot().is_none()
             && self.is_new_enough()

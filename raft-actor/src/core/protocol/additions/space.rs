@@ -5,7 +5,7 @@
 //!
 //! While its log is full, a node holds its unflushed entries in memory, as with a slow disk. It acknowledges
 //! none of them, but answers heartbeats, so the leader keeps its quorum and reads work. A leader whose log is
-//! full accepts no commands. It transfers leadership if a quorum gets ahead of it (see `transfer.rs`).
+//! full accepts no commands. It transfers leadership if a quorum gets ahead of it (see `slow_disks.rs`).
 //!
 //! A node needs space for a snapshot before it can free any. So it compacts its log early if the space for
 //! the next snapshot is about to run out.
@@ -15,8 +15,7 @@ use std::time::Duration;
 use super::state::{Protocol, Snapshots};
 use crate::{
     core::{Effect, Input},
-    message::Readiness,
-    types::{NodeId, Time},
+    types::Time,
 };
 
 /// The log takes space in whole files. This many bytes, or half of the free space, may go at any time.
@@ -69,12 +68,6 @@ impl Protocol {
 
     pub(crate) fn has_database(&self) -> bool {
         self.space.has_database
-    }
-
-    /// Returns whether a follower declines leadership, as it does while its log is full.
-    pub(crate) fn is_blocked(&self, peer: NodeId) -> bool {
-        let peer = self.leadership().and_then(|leadership| leadership.peers.get(&peer));
-        peer.is_some_and(|peer| peer.readiness.needs_snapshot == Some(Readiness::BLOCKED))
     }
 
     pub(super) fn set_log_full(&mut self, is_full: bool) {

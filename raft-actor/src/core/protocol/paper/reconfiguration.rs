@@ -137,18 +137,14 @@ impl Protocol {
     }
 
     /// Raft §6: a leader that is not a voter in C_new leads until C_new is committed. The leader first
-    /// informs the other nodes that C_new is committed. Then it transfers leadership to the best successor
-    /// (thesis §4.2.2).
+    /// informs the other nodes that C_new is committed.
+    pub(crate) fn must_leave(&self) -> bool {
+        self.is_removed() && self.log.membership().0.index <= self.dispatched_index
+    }
+
+    /// Such a leader steps down, unless it is transferring leadership (thesis §4.2.2).
     pub(super) fn leave_if_removed(&mut self) {
-        let Some(leadership) = self.leadership() else { return };
-        let is_applying = self.log.membership().0.index <= self.dispatched_index;
-        if !self.is_removed() || !is_applying || leadership.transfer.is_some() {
-            return;
-        }
-        if self.best_successor().is_some() {
-            self.start_transfer(None);
-        } else {
-            // No possible successor has answered recently.
+        if self.leadership().is_some_and(|leadership| leadership.transfer.is_none()) && self.must_leave() {
             self.become_follower(self.term(), None);
         }
     }

@@ -86,7 +86,6 @@ impl Protocol {
         leadership.next_heartbeat = next_heartbeat;
         leadership.is_heartbeat_due = true;
         self.step_down_without_quorum();
-        self.replace_slow_leader();
     }
 
     /// Returns whether the leader can send fewer heartbeats. Every peer must have the whole log and know that

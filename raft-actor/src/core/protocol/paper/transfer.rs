@@ -1,15 +1,6 @@
-//! Leadership transfer (thesis §3.10), also away from a leader whose disk is too slow.
-//!
-//! A leader commits entries that a quorum has flushed, even if its own disk is not part of the quorum (thesis
-//! §10.2.1). But it applies only entries that are on its own disk. So a leader whose disk hangs still
-//! exchanges messages with all nodes, but does not answer any client. Raft itself has no rule that replaces
-//! such a leader.
-//!
-//! So a leader transfers leadership if its disk has been behind the disks of a quorum for a whole election
-//! timeout. If the disks of the other nodes are just as slow, no quorum is ahead of the leader, and it
-//! continues to lead.
+//! Leadership transfer (thesis §3.10).
 
-use std::{cmp::Reverse, mem, time::Duration};
+use std::{cmp::Reverse, mem};
 
 use super::{
     progress::Progress,
@@ -19,12 +10,12 @@ use crate::{
     core::Effect,
     membership::TransferError,
     message::{Message, TimeoutNow},
-    types::{NodeId, Role, Time},
+    types::{NodeId, Role},
 };
 
 impl Protocol {
     /// Starts a leadership transfer. If one is already in progress, its result also answers this request.
-    pub(super) fn start_transfer(&mut self, to: Option<NodeId>) {
+    pub(super) fn start_transfer(&mut self, to: Option<NodeId>, is_planned: bool) {
         if self.leadership().is_some_and(|leadership| leadership.transfer.is_some()) {
             return;
         }
@@ -33,17 +24,10 @@ impl Protocol {
             Ok(to) => {
                 if let Some(leadership) = self.leadership_mut() {
                     leadership.transfer =
-                        Some(Transfer { to, deadline, asked_at: None, is_planned: false, is_delayed: false });
+                        Some(Transfer { to, deadline, asked_at: None, is_planned, is_delayed: false });
                 }
             }
             Err(reason) => self.effects.push(Effect::TransferEnded { outcome: Err(reason) }),
-        }
-    }
-
-    pub(super) fn start_planned_transfer(&mut self, to: NodeId) {
-        self.start_transfer(Some(to));
-        if let Some(transfer) = self.leadership_mut().and_then(|leadership| leadership.transfer.as_mut()) {
-            transfer.is_planned = true;
         }
     }
 
@@ -151,54 +135,6 @@ impl Protocol {
         if let Some(Transfer { to, .. }) = transfer {
             let outcome = if is_newer_term { Ok(()) } else { Err(TransferError::TimedOut(to)) };
             self.effects.push(Effect::TransferEnded { outcome });
-        }
-    }
-}
-
-// Slow disks.
-impl Protocol {
-    /// Returns how long the disk has been hanging, or `None` if it works. A disk hangs if writes are pending
-    /// and it has completed none of them for the longest election timeout. While its disk hangs, a node does
-    /// not start elections. A full disk does not hang.
-    pub(crate) fn disk_stalled_for(&self, now: Time) -> Option<Duration> {
-        let silence = self.disk.busy_since.map(|since| now.since(since));
-        silence.filter(|silence| *silence >= self.config.election_timeout_max && !self.is_log_full())
-    }
-
-    /// Compares the progress of this node's disk with that of a quorum.
-    pub(super) fn watch_disk(&mut self) {
-        if self.commit_index <= self.log.flushed() {
-            self.disk.behind_since = None;
-        } else {
-            self.disk.behind_since.get_or_insert(self.now);
-        }
-    }
-
-    /// Returns whether a quorum has been ahead of this node's disk for the longest election timeout.
-    fn disk_is_behind_quorum(&self) -> bool {
-        let since = self.disk.behind_since;
-        since.is_some_and(|since| self.now.since(since) >= self.config.election_timeout_max)
-    }
-
-    /// Returns whether a voter waits for a snapshot that this leader does not have.
-    fn owes_snapshot(&self) -> bool {
-        let mut peers = self.leadership().into_iter().flat_map(|leadership| &leadership.peers);
-        peers.any(|(node, peer)| {
-            peer.needs_snapshot
-                && peer.snapshot.is_none()
-                && self.membership().is_voter(*node)
-                && self.responds(*node)
-        })
-    }
-
-    /// Transfers leadership if a quorum has been ahead of the leader's disk for too long. The transfer needs
-    /// no write on that disk. If no other node can lead, the leader stays.
-    pub(super) fn replace_slow_leader(&mut self) {
-        // If only a purge has found no space, no quorum ever gets ahead, because the leader accepts nothing.
-        // Neither does one that needs a voter for which this leader can't write a snapshot.
-        let is_stuck = (self.log.is_idle() || self.owes_snapshot()) && self.stays_full(self.now);
-        if (self.disk_is_behind_quorum() || is_stuck) && self.best_successor().is_some() {
-            self.start_transfer(None);
         }
     }
 }

@@ -1,0 +1,39 @@
+//! Searches all combinations of handicaps on three cores.
+
+use std::time::Duration;
+
+use raft_actor::{NodeId, core::Input};
+use raft_actor_testkit::script::frames;
+
+#[test]
+fn the_leadership_comes_to_rest_on_a_node_without_a_handicap_if_there_is_one() {
+    const STATES: [&str; 5] = ["works", "is impaired", "hangs", "is full", "is down"];
+    for members in ["3", "1,2,3w", "1!2,2,3!0"] {
+        let script = format!("> cluster {members}; campaign n1; pass 1s; frame Node 1 leads.");
+        let start = frames("start", &script).unwrap().remove(0).cores;
+        for number in 0..125 {
+            let states = [(1, 1), (2, 5), (3, 25)].map(|(id, unit)| (NodeId(id), STATES[number / unit % 5]));
+            let mut cores = start.clone();
+            for (node, state) in states {
+                match state {
+                    "is impaired" => cores.input(node, Input::Impaired { is_impaired: true }).unwrap(),
+                    "hangs" => cores.input(node, Input::ApplyBlocked { since: cores.now }).unwrap(),
+                    "is full" => cores.input(node, Input::LogFull { is_full: true }).unwrap(),
+                    "is down" => cores.crash(node),
+                    _ => {}
+                }
+            }
+            let [first, later] = [6, 3].map(|seconds| {
+                cores.pass(Duration::from_secs(seconds)).unwrap();
+                cores.leader().map(|leader| (leader.id(), leader.term()))
+            });
+            assert_eq!(first, later, "{members}: {states:?}");
+            let can_lead = |node| start.leader().unwrap().membership().can_lead(node);
+            let able =
+                Vec::from_iter(states.iter().filter(|it| it.1 == "works" && can_lead(it.0)).map(|it| it.0));
+            if !able.is_empty() && states.iter().filter(|it| it.1 == "is down").count() < 2 {
+                assert!(later.is_some_and(|(id, _)| able.contains(&id)), "{members}: {states:?}");
+            }
+        }
+    }
+}
