@@ -1,5 +1,6 @@
 //! Checks the files for Prometheus and Grafana.
 
+use raft_actor::internal::ProblemKind;
 use raft_actor_admin::metrics::METRICS;
 use serde_json::Value;
 
@@ -70,4 +71,17 @@ fn every_alert_is_tested_and_every_alert_and_cause_is_explained() {
     for (_, name) in raft_actor::status::Cause::NAMES {
         assert!(page.contains(&format!("`{name}`")), "{name}");
     }
+}
+
+#[test]
+fn the_tables_of_alarms_have_exactly_the_listed_problems() {
+    let page = read("docs/src/operations/monitoring.md");
+    let section = page.split("\n## ").find(|it| it.starts_with("Alarms\n")).expect("the section exists");
+    let first_cells = section.lines().filter_map(|line| line.strip_prefix('|')?.split('|').next());
+    let mut explained = Vec::from_iter(first_cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)));
+    let of_example = ["store_full", "store_corrupt"];
+    let mut listed = [ProblemKind::NAMES, &of_example].concat();
+    explained.sort_unstable();
+    listed.sort_unstable();
+    assert_eq!(explained, listed);
 }

@@ -53,6 +53,9 @@ pub mod offline;
 pub mod sessions;
 pub mod shards;
 
+#[doc(hidden)]
+pub mod internal;
+
 // For old releases.
 mod compat;
 

@@ -8,6 +8,8 @@ mod evidence;
 mod group_health;
 mod health;
 mod log_alarms;
+#[allow(missing_docs, reason = "the book explains each problem")]
+pub(crate) mod problems;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

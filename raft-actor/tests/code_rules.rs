@@ -217,7 +217,7 @@ fn modules_import_only_what_their_layer_allows() {
         let (module, source) = (module.trim_start_matches("compat/"), source.replace("compat::", ""));
         let module = module.split('/').next().unwrap_or_default().trim_end_matches(".rs");
         let Some(layer) = LAYERS.iter().find(|layer| layer.modules.contains(&module)) else {
-            if !["lib", "compat"].contains(&module) {
+            if !["lib", "compat", "internal"].contains(&module) {
                 errors.push(format!("{path}: add the module `{module}` to a layer in {}", file!()));
             }
             continue;
@@ -245,6 +245,14 @@ fn code_uses_no_forbidden_types_and_functions() {
         }
     }
     assert_none(&errors);
+}
+
+#[test]
+fn the_libraries_create_alarms_only_from_their_list() {
+    let mut files = files(&[".rs"]);
+    files.retain(|(path, _)| path.starts_with("raft-") && path.contains("/src/") && !path.contains("test"));
+    files.retain(|(_, source)| code_of(source).contains("Alarm::new("));
+    assert_eq!(Vec::from_iter(files.iter().map(|it| it.0.as_str())), ["raft-actor/src/status/problems.rs"]);
 }
 
 fn contains_word(text: &str, word: &str) -> bool {

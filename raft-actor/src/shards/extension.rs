@@ -16,7 +16,7 @@ use crate::{
     message::Envelope,
     node::{AnyNode, Consistency, running_groups::Extension},
     runtime::{BoxFuture, Watch, on_worker},
-    status::{Alarm, Evidence, Impact, ShardLayout},
+    status::{Alarm, Evidence, ShardLayout, problems::ProblemKind},
     storage::GroupStorage,
     types::{ClusterId, GroupId},
 };
@@ -52,17 +52,12 @@ impl ShardExtension {
 
     pub(super) fn follow(&self, map: &ShardMap) {
         let alarm: Option<Alarm> = map.awaiting_backup().next().map(|_| match map.restores {
-            Some(_) => Alarm::new(
-                Impact::NoService,
-                "restore_in_progress",
+            Some(_) => ProblemKind::RestoreInProgress.alarm(
                 "The cluster is restoring a backup. `raftctl shard list` counts the missing shards. If they \
                  don't get fewer, start all nodes with the setting `restore`, and read their logs.",
             ),
-            None => Alarm::new(
-                Impact::NoWrites,
-                "shards_await_backup",
-                "The shards of a lost group have no data. Run `raftctl shard recover` again.",
-            ),
+            None => ProblemKind::ShardsAwaitBackup
+                .alarm("The shards of a lost group have no data. Run `raftctl shard recover` again."),
         });
         self.layout.set((Arc::new(map.into()), alarm));
     }

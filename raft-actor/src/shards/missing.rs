@@ -20,7 +20,7 @@ use super::{
 use crate::{
     node::Consistency,
     runtime::{Backoff, sleep},
-    status::{Alarm, Evidence, Impact},
+    status::{Alarm, Evidence, problems::ProblemKind},
     types::{GroupId, ShardId},
 };
 
@@ -71,7 +71,7 @@ impl Absences {
                  missing shards\" in the book describes.",
                 names(&shards)
             );
-            Alarm::new(Impact::NoWrites, "shards_missing", message)
+            ProblemKind::ShardsMissing.alarm(message)
         });
         lost.chain(unknown.into_iter().map(|(group, shards)| {
             let message = format!(
@@ -79,7 +79,7 @@ impl Absences {
                  --no-wait`, with the group's former nodes in `--members`.",
                 names(&shards)
             );
-            Alarm::new(Impact::NoWrites, "group_missing", message)
+            ProblemKind::GroupMissing.alarm(message)
         }))
     }
 }

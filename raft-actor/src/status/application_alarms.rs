@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{Alarm, Evidence, Impact};
+use super::{Alarm, Evidence, problems::ProblemKind};
 use crate::types::Role;
 
 /// A burst of events raises no alarm if the receiver takes it within this time.
@@ -10,12 +10,11 @@ const BURST_TIME: Duration = Duration::from_secs(2);
 
 /// Several groups can give the same alarm.
 pub(super) fn of(evidence: &Evidence) -> Vec<Alarm> {
-    let warning = |name, message: String| Alarm::new(Impact::Warning, name, message);
     // One alarm per task, however many groups run it.
     let tasks: BTreeMap<_, _> = evidence.groups.values().flat_map(|it| &it.failing_tasks).collect();
     let of_tasks = tasks
         .into_iter()
-        .map(|(name, reason)| warning("task_failing", format!("The task `{name}` fails: {reason}")));
+        .map(|(name, reason)| ProblemKind::TaskFailing.alarm(format!("The task `{name}` fails: {reason}")));
     // A follower can lag, and a drill delivers nothing.
     let leaders = evidence.groups.values().filter(|it| it.role == Role::Leader && !it.is_drill);
     let filling = leaders
@@ -26,12 +25,12 @@ pub(super) fn of(evidence: &Evidence) -> Vec<Alarm> {
             "The outbox `{name}` is at least half full, and is not draining. A full one refuses new events. \
              Check its receiver, and run `raftctl outbox`."
         );
-        warning("outbox_backlog", message)
+        ProblemKind::OutboxBacklog.alarm(message)
     });
     let of_keys = evidence.groups.values().any(|it| it.lacks_room_for_keys).then(|| {
         let message = "Writes with a new idempotency key were refused within the last minute. Raise \
                        `idempotency_keys_max`, or lower `idempotency_key_lifetime`.";
-        warning("idempotency_keys_full", message.to_owned())
+        ProblemKind::IdempotencyKeysFull.alarm(message)
     });
     of_tasks.chain(of_outboxes).chain(of_keys).collect()
 }

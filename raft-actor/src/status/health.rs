@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Alarm, Cause, Evidence, GroupHealth, Impact, application_alarms, log_alarms};
+use super::{
+    Alarm, Cause, Evidence, GroupHealth, Impact, application_alarms, log_alarms, problems::ProblemKind,
+};
 use crate::types::{GroupId, NodeId, ShardId};
 
 /// The health of a cluster. Tools, probes and metrics all derive from it.
@@ -67,7 +69,7 @@ impl Health {
             let of_drill = (has_production && evidence.is_drill()).then(|| {
                 let message = "The setting `drill` is on, but not on all members. While such a node leads, \
                                nothing is delivered. Use the same value on every node.";
-                Alarm::new(Impact::Warning, "partial_drill", message)
+                ProblemKind::PartialDrill.alarm(message)
             });
             let of_node = application_alarms::of(evidence).into_iter().chain(of_release).chain(of_drill);
             for alarm in evidence.alarms.iter().cloned().chain(of_logs).chain(of_node) {

@@ -1,6 +1,6 @@
 //! The alarms for a log that is full or that no snapshot compacts, and for a failed command or digest.
 
-use super::{Alarm, Impact, Status};
+use super::{Alarm, Status, problems::ProblemKind};
 use crate::types::GroupId;
 
 /// Returns the alarm that follows from a status. `group` is `None` if the cluster has only one.
@@ -9,12 +9,12 @@ pub(super) fn of(status: &Status, group: Option<GroupId>) -> Option<Alarm> {
     if status.is_log_full {
         let message = "The disk is full, so the node stores no new writes. No data is lost. Free space or \
                        enlarge the volume, and the node continues by itself.";
-        return Some(Alarm::new(Impact::Warning, "disk_full", message));
+        return Some(ProblemKind::DiskFull.alarm(message));
     }
     if status.snapshot_lacks_space {
         let message = "A snapshot does not fit on the disk, so the log grows. No data is lost. Free space or \
                        enlarge the volume, and the node takes the snapshot by itself.";
-        return Some(Alarm::new(Impact::Warning, "no_space_for_snapshot", message));
+        return Some(ProblemKind::NoSpaceForSnapshot.alarm(message));
     }
     let place: String = group.map(|group| format!(" of group {group}")).unwrap_or_default();
     let option: String = group.map(|group| format!(" --group {group}")).unwrap_or_default();
@@ -27,7 +27,7 @@ pub(super) fn of(status: &Status, group: Option<GroupId>) -> Option<Alarm> {
             "The application's snapshot code has failed, so the log{place} grows: {reason}. No data is lost. \
              Fix the code, or delete the data that it rejects. Then run `raftctl snapshot{option}`."
         );
-        return Some(Alarm::new(Impact::Warning, "snapshot_failed", message));
+        return Some(ProblemKind::SnapshotFailed.alarm(message));
     }
     status.needs_snapshots.then(|| {
         let message = format!(
@@ -35,7 +35,7 @@ pub(super) fn of(status: &Status, group: Option<GroupId>) -> Option<Alarm> {
              snapshots. Implement `snapshot` and `restore`, and give the node a snapshot storage. Then run \
              `raftctl snapshot{option}`."
         );
-        Alarm::new(Impact::Warning, "no_snapshots", message)
+        ProblemKind::NoSnapshots.alarm(message)
     })
 }
 
@@ -46,14 +46,14 @@ pub(super) fn of_failed_command(status: &Status, group: Option<GroupId>) -> Opti
             "This build fails on an entry{place} that a node has applied before. No data is lost. Start the \
              previous build or a fixed one."
         );
-        return Some(Alarm::new(Impact::Warning, "replay_failed", message));
+        return Some(ProblemKind::ReplayFailed.alarm(message));
     }
     let failure = status.recent_apply_failure.as_ref()?;
     let message = format!(
         "The state machine{place} has failed {failure}. Fix the application. This alarm ends after ten \
          minutes, or when the node restarts."
     );
-    Some(Alarm::new(Impact::Warning, "apply_failed", message))
+    Some(ProblemKind::ApplyFailed.alarm(message))
 }
 
 pub(super) fn of_failed_digest(status: &Status, group: Option<GroupId>) -> Option<Alarm> {
@@ -65,11 +65,11 @@ pub(super) fn of_failed_digest(status: &Status, group: Option<GroupId>) -> Optio
         "The replica{place} is not compared with the others, because {error}. Fix the application, and run \
          `raftctl compare{option}`."
     );
-    Some(Alarm::new(Impact::Warning, "digest_failed", message))
+    Some(ProblemKind::DigestFailed.alarm(message))
 }
 
 pub(super) fn of_old_release() -> Alarm {
     let message = "The log has a decision about a failed command, which the release of this node can't read. \
                    Upgrade the node to 0.1.4 or later.";
-    Alarm::new(Impact::Warning, "upgrade_needed", message)
+    ProblemKind::UpgradeNeeded.alarm(message)
 }

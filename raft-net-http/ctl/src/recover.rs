@@ -14,6 +14,7 @@ use clap::{Arg, ArgMatches, Command};
 use raft_actor::{
     GroupId, Membership, ShardId,
     backup::{BackupReader, Header},
+    internal::ProblemKind,
     shards::{GroupState, Placement, ShardMap},
 };
 use raft_actor_client::{ClientError, HealthReport, Operator};
@@ -114,7 +115,7 @@ pub(crate) fn restore_missing(
     let file = flags.get_one::<PathBuf>("file").cloned().unwrap_or_default();
     let HealthReport { missing_shards: missing, problems, .. } = read_health(operator)?;
     if missing.is_empty() {
-        let reason = match problems.iter().any(|it| it.name == "shards_missing") {
+        let reason = match problems.iter().any(|it| it.name == ProblemKind::ShardsMissing.name()) {
             true => {
                 "the node that has responded can't restore missing shards; name an upgraded one in --node"
             }

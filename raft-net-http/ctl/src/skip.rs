@@ -7,7 +7,7 @@ use std::{
 };
 
 use clap::{Arg, ArgMatches, Command};
-use raft_actor::types::LogIndex;
+use raft_actor::{internal::ProblemKind, types::LogIndex};
 use raft_actor_client::Operator;
 
 use crate::{
@@ -57,7 +57,10 @@ fn was_applied(operator: &Operator) -> Result<bool, Failure> {
     while began.elapsed() < TIMEOUT {
         let (cluster, health) = operator.cluster_health()?;
         if cluster.leader.and_then(|leader| cluster.nodes.get(&leader)?.status.as_ref()).is_some() {
-            return Ok(health.problems.iter().any(|problem| problem.name == "replay_failed"));
+            return Ok(health
+                .problems
+                .iter()
+                .any(|problem| problem.name == ProblemKind::ReplayFailed.name()));
         }
         thread::sleep(RETRY_INTERVAL);
     }

@@ -10,9 +10,9 @@ use std::{
 use raft_actor::{
     BatchStateMachine, Node, NodeBuilder, SerdeMachine, Sessions, StateMachine, StateMachineError,
     error::StartError,
+    internal::ProblemKind,
     runtime::Runtime,
     state_machine::Codec,
-    status::{Alarm, Impact},
     storage::{LogStorage, SnapshotStorage, StorageError},
     transport::Transport,
 };
@@ -326,12 +326,12 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         let mut service = Service::new(node, self.state, settings);
         if let Some(database) = database {
             form::record_store(&service.settings().data);
-            let alarm = |message: String| Alarm::new(Impact::Warning, "no_space_for_copy", message);
+            let alarm = |message: String| ProblemKind::NoSpaceForCopy.alarm(message);
             service = service.with_alarms(move || ready(Vec::from_iter(database.space_warning().map(alarm))));
         }
         let endpoint = service.server.endpoint.clone();
         self.defaults.warn_if_ignored(&endpoint, service.node().config());
-        unlisted.inspect(|message| endpoint.warn("tables_are_unlisted", message));
+        unlisted.inspect(|message| endpoint.warn(ProblemKind::TablesAreUnlisted, message));
         match initial_state {
             // A new replica would replay the log with the new capacity. A snapshot has the stored one.
             Some(state) if has_store && state.has_changed() => {

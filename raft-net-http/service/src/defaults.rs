@@ -1,6 +1,6 @@
 //! Other defaults for the settings of the framework.
 
-use raft_actor::Config;
+use raft_actor::{Config, internal::ProblemKind};
 use raft_net_http::{
     Endpoint, Settings,
     settings::{DEFINITIONS, Definition},
@@ -33,13 +33,13 @@ impl Defaults {
         if config.skip_panics.is_none() {
             let message = "`configure` has replaced the whole `Config`, so the node ignores its settings. \
                            Use `default_setting`.";
-            endpoint.warn("settings_are_ignored", message);
+            endpoint.warn(ProblemKind::SettingsAreIgnored, message);
         } else if let Some(Definition { name, .. }) = self.all.get(self.used) {
             let message = format!(
                 "The default for `{name}` has no effect. Call `default_setting` before `read_settings`, and \
                  not together with `settings`."
             );
-            endpoint.warn("settings_are_ignored", &message);
+            endpoint.warn(ProblemKind::SettingsAreIgnored, &message);
         }
     }
 }

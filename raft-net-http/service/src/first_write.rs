@@ -6,6 +6,7 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
+use raft_actor::internal::ProblemKind;
 use raft_actor_client::{
     ApiError,
     error::{Done, ErrorKind},
@@ -53,7 +54,7 @@ impl FirstWrites {
         let mut writes = self.lock();
         let is_repeated = |first: &First| first.is_unknown && (may_vary || first.command == command);
         if let Some(first) = writes.get(&scope).filter(|first| !is_repeated(first)) {
-            endpoint.warn("write_is_repeated", NOTICE);
+            endpoint.warn(ProblemKind::WriteIsRepeated, NOTICE);
             let refusal = ApiError { done: Done::Maybe, ..ApiError::new(ErrorKind::Conflict, REFUSAL) };
             return if first.command == command { Ok(InFlight(None)) } else { Err(refusal.into()) };
         }

@@ -13,6 +13,7 @@ use std::{
 
 use raft_actor::{
     Encoding,
+    internal::ProblemKind,
     offline::{Fault, difference},
     state_machine::{Codec, build_of},
 };
@@ -106,7 +107,7 @@ impl InitialState {
         if let Some(Change { text, .. }) = self.change {
             let message =
                 format!("The {text}. Snapshots keep the earlier value, so change it only in `apply`.");
-            endpoint.warn("initial_state_changed", &message);
+            endpoint.warn(ProblemKind::InitialStateChanged, &message);
         }
         if let Some(own) = self.update {
             let _ = fs::write(self.file, own);

@@ -15,6 +15,7 @@ use std::{
 use actix_web::{HttpResponse, web};
 use raft_actor::{
     Groups, NodeId,
+    internal::ProblemKind,
     node::{AnyNode, ShutdownOutcome},
     runtime::BoxFuture,
 };
@@ -132,7 +133,7 @@ impl ServerParts {
                 "The leader runs the task `{name}` several times at once. Call `while_leading` outside the \
                  function for the routes, which runs in each HTTP worker, or give each task its own name."
             );
-            self.endpoint.warn("task_is_repeated", &message);
+            self.endpoint.warn(ProblemKind::TaskIsRepeated, &message);
         }
     }
 
@@ -175,7 +176,7 @@ impl ServerParts {
             let message = "Callers with the role `client` can send any command to /raft/v1/write, past the \
                            handlers. Call `with_command_check` or `with_client_api` before `serve` or \
                            `routes`.";
-            self.endpoint.warn("commands_are_unchecked", message);
+            self.endpoint.warn(ProblemKind::CommandsAreUnchecked, message);
         }
         self.command_check.install(app);
         match &self.own_api {

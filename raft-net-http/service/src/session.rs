@@ -6,6 +6,7 @@ use std::{
 };
 
 use actix_web::{FromRequest, HttpRequest, dev::Payload, http::header::HeaderMap};
+use raft_actor::internal::ProblemKind;
 use raft_actor_client::{ApiError, error::ErrorKind, requests::IDEMPOTENCY_KEY_HEADER};
 use raft_net_http::api::{SessionHeaders, ShardHeader, content_hash};
 use serde::Serialize;
@@ -68,11 +69,11 @@ impl Session {
             let message = "The program has public routes, and writes in the sessions of its callers. A \
                            session has no owner, so one user can get the outputs of another. Use \
                            `write_once` there.";
-            server.endpoint.warn("sessions_are_shared", message);
+            server.endpoint.warn(ProblemKind::SessionsAreShared, message);
         } else if self.has_key && !self.headers.is_in_session() {
             let message = "A request has the header Idempotency-Key, but its handler calls `write_in`, so a \
                            retry is applied again. Call `write_once`.";
-            server.endpoint.warn("key_is_ignored", message);
+            server.endpoint.warn(ProblemKind::KeyIsIgnored, message);
         }
     }
 }

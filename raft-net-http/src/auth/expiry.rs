@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use raft_actor::status::{Alarm, Impact};
+use raft_actor::{internal::ProblemKind, status::Alarm};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -34,7 +34,7 @@ impl Expiry {
             format!("The CA {when}. Run `raftctl certs new` in a new directory, and rotate the CA.")
         });
         let message = Vec::from_iter(own.into_iter().chain(authority)).join(" ");
-        (!message.is_empty()).then(|| Alarm::new(Impact::Warning, "certificate_expires", message))
+        (!message.is_empty()).then(|| ProblemKind::CertificateExpires.alarm(message))
     }
 }
 

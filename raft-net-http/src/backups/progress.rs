@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use raft_actor::status::{Alarm, Impact};
+use raft_actor::{internal::ProblemKind, status::Alarm};
 
 use super::LOG_TARGET;
 
@@ -93,14 +93,14 @@ impl Progress {
                  and at the latest with its next backup.",
                 state.retention_error.as_ref()?
             );
-            return Some(Alarm::new(Impact::Warning, "backups_not_deleted", message));
+            return Some(ProblemKind::BackupsNotDeleted.alarm(message));
         }
         let cause: &str = state.error.as_deref().unwrap_or("the attempt has not finished");
         let message = format!(
             "The scheduled backup is overdue: {cause}. The node retries by itself. Check the destination in \
              `backup_to`, and read the node's log."
         );
-        Some(Alarm::new(Impact::Warning, "backup_overdue", message))
+        Some(ProblemKind::BackupOverdue.alarm(message))
     }
 }
 

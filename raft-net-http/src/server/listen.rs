@@ -16,6 +16,7 @@ use actix_web::{
 };
 use raft_actor::{
     config::Config,
+    internal::ProblemKind,
     runtime::{BoxFuture, use_batch_scheduling},
     types::NodeId,
 };
@@ -171,12 +172,12 @@ impl Listen {
             let message = "`restore` is set. A node that has data keeps it, but a quorum of empty nodes \
                            would form a second cluster. Remove the setting once the restored cluster is \
                            healthy.";
-            endpoint.warn("restore_is_set", message);
+            endpoint.warn(ProblemKind::RestoreIsSet, message);
         }
         if self.skips_panics && cfg!(panic = "abort") {
             let message = "This build has `panic = \"abort\"`, so `skip_panics` can't work: a command that \
                            panics stops every node, also after a restart. Remove that line from Cargo.toml.";
-            endpoint.warn("panics_abort", message);
+            endpoint.warn(ProblemKind::PanicsAbort, message);
         }
         if let Some(data) = &self.data {
             endpoint.data.get_or_init(|| data.clone());

@@ -9,7 +9,7 @@ use std::{
     time::SystemTime,
 };
 
-use raft_actor::status::{Alarm, Impact};
+use raft_actor::{internal::ProblemKind, status::Alarm};
 
 use crate::{Endpoint, Tls, backups::progress::Progress, common::disk_reserve::disk_reserve};
 
@@ -49,11 +49,11 @@ impl Endpoint {
     /// Reports a likely mistake that a correct program can also make: once in the log, and as a notice in the
     /// status. This is public only for `raft-service`.
     #[doc(hidden)]
-    pub fn warn(&self, name: &str, message: &str) {
+    pub fn warn(&self, kind: ProblemKind, message: &str) {
         let mut notices = self.notices.lock().unwrap_or_else(PoisonError::into_inner);
-        if !notices.contains_key(name) {
-            notices.insert(name.to_owned(), message.to_owned());
-            tracing::warn!(notice = name, "{message}");
+        if !notices.contains_key(kind.name()) {
+            notices.insert(kind.name().to_owned(), message.to_owned());
+            tracing::warn!(notice = kind.name(), "{message}");
         }
     }
 }
@@ -72,7 +72,11 @@ impl Resources {
         let disk_bytes = disk.as_ref().map(|(_, bytes)| *bytes);
         let expiring = expiry.and_then(|expiry| expiry.alarm(SystemTime::now()));
         let mut notices = self.notices.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        notices.extend(self.backups.local_notice().map(|message| ("backups_are_local".to_owned(), message)));
+        notices.extend(
+            self.backups
+                .local_notice()
+                .map(|message| (ProblemKind::BackupsAreLocal.name().to_owned(), message)),
+        );
         ResourceLevels {
             certificate_expiry: expiry.map(|expiry| expiry.certificate.min(expiry.authority)),
             disk_bytes,
@@ -119,7 +123,7 @@ fn disk_alarm(volume: &str, (free, size): (u64, u64)) -> Option<Alarm> {
              space or enlarge the volume.",
             free >> 20
         );
-        Alarm::new(Impact::Warning, "disk_almost_full", message)
+        ProblemKind::DiskAlmostFull.alarm(message)
     })
 }
 

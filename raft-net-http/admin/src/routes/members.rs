@@ -4,7 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use actix_web::web::{self, Bytes};
 use raft_actor::{
-    membership::MembershipChange, node::AnyNode, shards::MAP_GROUP, status::Cause, types::NodeId,
+    internal::ProblemKind, membership::MembershipChange, node::AnyNode, shards::MAP_GROUP, status::Cause,
+    types::NodeId,
 };
 use raft_actor_protocol::{ApiError, Cluster, changes::MembersChange, error::ErrorKind, status::Members};
 
@@ -60,7 +61,7 @@ fn check_voters(judged: Judged<Cluster>, change: &MembersChange) -> Result<(), F
         .chain(loses_leader.then_some(Cause::Partitioned))
         .map(Cause::name)
         // Lost data has this name while it heals by itself.
-        .chain(["self_repair"]);
+        .chain([ProblemKind::SelfRepair.name()]);
     for problem in health.problems.iter().filter(|it| hidden.clone().any(|name| name == it.name)) {
         after.nodes.retain(|node, _| !problem.nodes.contains(node));
     }

@@ -8,7 +8,7 @@ use std::{
 
 use actix_web::rt::task::spawn_blocking;
 use futures_util::future::{LocalBoxFuture, join_all};
-use raft_actor::status::{Alarm, Impact};
+use raft_actor::{internal::ProblemKind, status::Alarm};
 use raft_net_http::{ResourceLevels, Resources};
 use tokio::time::timeout;
 
@@ -48,7 +48,7 @@ impl Alarms {
                 "The check of {what} took more than {CHECK_TIMEOUT:?}. Run `raftctl health --wait 1m`, and \
                  read the node's log if this lasts."
             );
-            vec![Alarm::new(Impact::Warning, "check_timed_out", message)]
+            vec![ProblemKind::CheckTimedOut.alarm(message)]
         };
         let checks = self.checks.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let checks = join_all(checks.iter().map(|check| timeout(CHECK_TIMEOUT, check())));

@@ -11,6 +11,7 @@ use raft_actor::{
     FRAMEWORK_VERSION,
     events::EventKind,
     groups::Groups,
+    internal::ProblemKind,
     node::AnyNode,
     status::{Evidence, Status},
     types::{ClusterId, GroupId, NodeId},
@@ -107,7 +108,7 @@ impl Process {
             let message = "This is a drill: no outbox is delivered, no leader task runs, and no scheduled \
                            backup is saved. To make it production, delete the file `.drill` in each data \
                            directory, and restart without the setting `drill`.";
-            evidence.notices.insert("drill".to_owned(), message.to_owned());
+            evidence.notices.insert(ProblemKind::Drill.name().to_owned(), message.to_owned());
         }
         evidence.framework_version = Some(FRAMEWORK_VERSION.to_owned());
         evidence

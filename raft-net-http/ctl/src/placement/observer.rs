@@ -8,6 +8,7 @@ use std::{
 
 use raft_actor::{
     NodeId,
+    internal::ProblemKind,
     shards::{GroupState, MAP_GROUP, ShardMap},
     status::Cause,
 };
@@ -135,11 +136,11 @@ fn layout(overview: &Overview, health: &HealthReport, map: &ShardMap) -> Layout 
     for finding in health.problems.iter().filter(|it| UNFIT.iter().any(|cause| cause.name() == it.name)) {
         layout.unfit.extend(finding.nodes.iter().map(|node| (*node, finding.message.clone())));
     }
-    for finding in health.problems.iter().filter(|it| it.name == "self_repair") {
+    for finding in health.problems.iter().filter(|it| it.name == ProblemKind::SelfRepair.name()) {
         layout.repairs.extend(finding.nodes.iter().map(|node| (*node, finding.message.clone())));
     }
     layout.unfit.extend(layout.repairs.clone());
-    for finding in health.problems.iter().filter(|it| it.name == "unfit") {
+    for finding in health.problems.iter().filter(|it| it.name == ProblemKind::Unfit.name()) {
         let working =
             Vec::from_iter(finding.nodes.iter().copied().filter(|it| !layout.unfit.contains_key(it)));
         layout.unfit.extend(working.iter().map(|node| (*node, finding.message.clone())));

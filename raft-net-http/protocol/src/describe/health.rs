@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft_actor::{
+    internal::ProblemKind,
     shards::MAP_GROUP,
     status::{Cause, Evidence, GroupHealth, Health},
     types::{ClusterId, GroupId, NodeId, ShardId},
@@ -113,7 +114,7 @@ impl HealthReport {
         for (advice, groups) in without_quorum {
             let subject = if groups.len() == 1 { "group" } else { "groups" };
             let message = format!("There is no quorum in {subject} {}. {advice}", list(&groups));
-            problems.push(Finding::new("no_quorum", Vec::new(), &message));
+            problems.push(Finding::new(ProblemKind::NoQuorum.name(), Vec::new(), &message));
         }
         problems.extend(missing_voters(health, evidence));
         problems.extend(comparisons(health));
@@ -210,7 +211,7 @@ fn finding(
             // A successor stops asking to join while its predecessor responds.
             message += " If it has started while its old machine was running, restart it.";
         }
-        return Finding::new("self_repair", vec![node], &message);
+        return Finding::new(ProblemKind::SelfRepair.name(), vec![node], &message);
     }
     let affected = || health.groups.values().filter(|it| it.problems.contains_key(&node));
     let is_sharded = evidence.values().any(|node| node.layout.is_some());
@@ -288,7 +289,7 @@ fn missing_voters(health: &Health, evidence: &BTreeMap<NodeId, Evidence>) -> imp
             "{subject} {voters} of {wanted} voters. {step}. To accept fewer, pass that number to `raftctl \
              resize{option}`."
         );
-        Finding::new("too_few_voters", Vec::new(), &message)
+        Finding::new(ProblemKind::TooFewVoters.name(), Vec::new(), &message)
     })
 }
 
@@ -312,7 +313,7 @@ fn successions(health: &Health) -> impl Iterator<Item = Finding> {
                  why. Then repair node {new}, or start another machine."
             ),
         };
-        Finding::new("succession", vec![*old, *new], &message)
+        Finding::new(ProblemKind::Succession.name(), vec![*old, *new], &message)
     })
 }
 
@@ -327,7 +328,7 @@ fn unfit_nodes(health: &Health) -> impl Iterator<Item = Finding> {
              drain {node}` once it takes part in no succession.",
             main.members.priority(node).max(1)
         );
-        Finding::new("unfit", vec![node], &message)
+        Finding::new(ProblemKind::Unfit.name(), vec![node], &message)
     })
 }
 
@@ -343,7 +344,7 @@ fn voters_without_priority(health: &Health) -> impl Iterator<Item = Finding> {
             "Node {node} votes, but has priority 0, so it can block an election and adds no fault tolerance. \
              To let it lead, run `raftctl member priority {node} 1`."
         );
-        Finding::new("priority_zero", vec![node], &message)
+        Finding::new(ProblemKind::PriorityZero.name(), vec![node], &message)
     })
 }
 
@@ -364,7 +365,8 @@ fn comparisons(health: &Health) -> Vec<Finding> {
     // All groups of a process have the same build.
     let builds: Option<String> =
         health.groups.values().find_map(|group| comparison::builds(&group.comparison));
-    findings.extend(builds.map(|message| Finding::new("not_compared", Vec::new(), &message)));
+    findings
+        .extend(builds.map(|message| Finding::new(ProblemKind::NotCompared.name(), Vec::new(), &message)));
     findings
 }
 

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use raft_actor::status::{Alarm, Impact};
+use raft_actor::{internal::ProblemKind, status::Alarm};
 use raft_actor_protocol::certificates::{Certificates, CredentialError, at};
 use rustls::{
     ServerConfig,
@@ -68,7 +68,7 @@ impl Public {
         if self.failures.load(Ordering::Relaxed) > 1 {
             let message =
                 "The files in `public_certs` are unusable, so the node could not restart. See its log.";
-            return Some(Alarm::new(Impact::Warning, "public_certificate_unusable", message));
+            return Some(ProblemKind::PublicCertificateUnusable.alarm(message));
         }
         let names = Names::of(&self.certificates.chain);
         if names.iter().all(|name| is_valid_for(own, name)) {
@@ -77,7 +77,7 @@ impl Public {
                  Issue the one in `certs` without these names.",
                 names.describe()
             );
-            return Some(Alarm::new(Impact::Warning, "public_certificate_unused", message));
+            return Some(ProblemKind::PublicCertificateUnused.alarm(message));
         }
         let [start, end] = self.validity;
         let state = match end.duration_since(now) {
@@ -87,7 +87,7 @@ impl Public {
             Ok(_) => return None,
         };
         let message = format!("The public certificate {state}. Renew the files in `public_certs`.");
-        Some(Alarm::new(Impact::Warning, "public_certificate_expires", message))
+        Some(ProblemKind::PublicCertificateExpires.alarm(message))
     }
 }
 

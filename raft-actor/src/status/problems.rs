@@ -1,0 +1,53 @@
+//! The list of all alarms, notices and other health problems, except the [causes](super::Cause) of members.
+
+use super::{Alarm, Impact};
+
+macro_rules! problems {
+    ($($kind:ident $name:literal,)*) => {
+        #[derive(Clone, Copy, Debug)]
+        pub enum ProblemKind { $($kind),* }
+
+        impl ProblemKind {
+            /// Metrics, JSON and older releases use these names, so they must never change.
+            pub const NAMES: &[&str] = &[$($name),*];
+        }
+    };
+}
+
+problems! {
+    // Alarms.
+    DiskAlmostFull "disk_almost_full", DiskFull "disk_full", CheckTimedOut "check_timed_out",
+    NoSpaceForSnapshot "no_space_for_snapshot", NoSpaceForCopy "no_space_for_copy",
+    SnapshotFailed "snapshot_failed", NoSnapshots "no_snapshots", DigestFailed "digest_failed",
+    ApplyFailed "apply_failed", ReplayFailed "replay_failed", UpgradeNeeded "upgrade_needed",
+    TaskFailing "task_failing", OutboxBacklog "outbox_backlog", IdempotencyKeysFull "idempotency_keys_full",
+    CertificateExpires "certificate_expires", PublicCertificateExpires "public_certificate_expires",
+    PublicCertificateUnused "public_certificate_unused", PublicCertificateUnusable "public_certificate_unusable",
+    BackupOverdue "backup_overdue", BackupsNotDeleted "backups_not_deleted", PartialDrill "partial_drill",
+    RestoreInProgress "restore_in_progress", ShardsAwaitBackup "shards_await_backup",
+    ShardsMissing "shards_missing", GroupMissing "group_missing",
+    // Notices, which leave the cluster healthy.
+    Drill "drill", RestoreIsSet "restore_is_set", BackupsAreLocal "backups_are_local",
+    PanicsAbort "panics_abort", SettingsAreIgnored "settings_are_ignored", TaskIsRepeated "task_is_repeated",
+    CommandsAreUnchecked "commands_are_unchecked", SessionsAreShared "sessions_are_shared",
+    KeyIsIgnored "key_is_ignored", WriteIsRepeated "write_is_repeated",
+    InitialStateChanged "initial_state_changed", TablesAreUnlisted "tables_are_unlisted",
+    // Findings of the health report.
+    NoQuorum "no_quorum", TooFewVoters "too_few_voters", PriorityZero "priority_zero",
+    SelfRepair "self_repair", Succession "succession", Unfit "unfit", NotCompared "not_compared",
+}
+
+impl ProblemKind {
+    pub fn name(self) -> &'static str {
+        Self::NAMES[self as usize]
+    }
+
+    pub fn alarm(self, message: impl Into<String>) -> Alarm {
+        let impact = match self {
+            Self::RestoreInProgress => Impact::NoService,
+            Self::ShardsAwaitBackup | Self::ShardsMissing | Self::GroupMissing => Impact::NoWrites,
+            _ => Impact::Warning,
+        };
+        Alarm::new(impact, self.name(), message)
+    }
+}
