@@ -33,7 +33,7 @@ use async_trait::async_trait;
 use tokio::sync::Notify;
 
 use crate::{
-    error::{ClientError, ReadError, SessionError, WriteError},
+    error::{ClientError, ReadError, SessionError, WriteError, wording::Rejection},
     node::{Consistency, Node, downcast},
     runtime::{Backoff, BoxFuture, Runtime, SharedRuntime, sleep, timeout},
     sessions::{SessionCommand, SessionId, SessionLimits, SessionOutput, Sessions},
@@ -525,7 +525,7 @@ impl<'a> Attempts<'a> {
     fn failed(&mut self, error: WriteError) -> Result<Option<NodeId>, ClientError> {
         match error {
             WriteError::TooLarge { .. } | WriteError::Malformed | WriteError::Rejected { .. }
-                if !self.unknown || error.is_final_for_session() =>
+                if !self.unknown || error.is_rejected_as(Rejection::SkippedInSession) =>
             {
                 return Err(ClientError::Refused(error));
             }

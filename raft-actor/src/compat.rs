@@ -10,7 +10,6 @@
 //! | [`state_machine`] | Recognizes old entries and backups | The applier, `BatchStateMachine::restore` |
 //! | [`state_machine::restore_probe`] | Detects a missing `restore` | `lacks_restore_method` |
 //! | [`sessions`] | Applies the session rules of 0.1.0 | `Sessions`, `SessionTable::admit` |
-//! | [`transport`] | Recognizes the refusal of a stranger | The replicator |
 //! | [`node`] | Promotes under a leader of 0.1.1, locks out 0.1.0 | `Node::change_membership`, `recover` |
 //! | [`shards`] | Sends writes and shards to 0.1.1 | `Router::forward_write`, `Transfer::begin` |
 
@@ -24,4 +23,3 @@ pub(crate) mod node;
 mod sessions;
 pub(crate) mod shards;
 pub(crate) mod state_machine;
-mod transport;

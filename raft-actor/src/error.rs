@@ -1,5 +1,7 @@
 //! The errors that callers receive. The documentation of each variant explains what happened and what to do.
 
+pub(crate) mod wording;
+
 use std::{any::Any, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -89,25 +91,9 @@ pub enum WriteError {
     },
 }
 
-/// The reason for a skipped command. It omits the panic, which can quote the data of other clients. Clients
-/// compare both texts, so they must never change.
-const SKIPPED: &str = "the application has failed on this command, or on an identical one within a minute, \
-                       so the cluster has skipped it; see the log of a node for the cause";
-
-/// Ends that reason if the session has recorded the skip.
-const SKIPPED_IN_SESSION: &str = "; no attempt of this write was applied, and none will be";
-
 impl WriteError {
-    pub(crate) fn skipped(is_in_session: bool) -> WriteError {
-        WriteError::Rejected {
-            reason: [SKIPPED, if is_in_session { SKIPPED_IN_SESSION } else { "" }].concat(),
-        }
-    }
-
-    /// Returns whether the error also holds for all other attempts of the write.
-    pub(crate) fn is_final_for_session(&self) -> bool {
-        let is_final = |reason: &str| reason.strip_suffix(SKIPPED_IN_SESSION) == Some(SKIPPED);
-        matches!(self, WriteError::Rejected { reason } if is_final(reason))
+    pub(crate) fn is_rejected_as(&self, kind: wording::Rejection) -> bool {
+        matches!(self, WriteError::Rejected { reason } if wording::Rejection::of(reason) == kind)
     }
 }
 
@@ -159,12 +145,12 @@ pub enum SnapshotError {
     /// The node has no snapshot storage, or its state machine does not support snapshots.
     /// What to do: Pass a storage to `NodeBuilder::snapshots`, and implement `StateMachine::snapshot` and
     /// `StateMachine::restore`.
-    #[error("this node takes no snapshots")]
+    #[error("{}", wording::NO_SNAPSHOTS)]
     Unsupported,
     /// No entry has been applied yet, the node is installing a snapshot from the leader, its state machine
     /// does not respond, or it could not write a snapshot for another node or to replace damaged data.
     /// What to do: Retry later.
-    #[error("no snapshot can be taken now; try again later")]
+    #[error("{}; try again later", wording::SNAPSHOT_BUSY)]
     Busy,
     /// No leader could confirm that the state of this node is current. This happens only for backups.
     /// What to do: Retry after a moment. If the majority of the nodes is gone, use `Consistency::Local`.
@@ -180,7 +166,7 @@ pub enum SnapshotError {
     /// The state machine could not take the snapshot, write it, or read it back. The node keeps its log, and
     /// continues to serve clients.
     /// What to do: Fix `snapshot` or `restore`, or delete the data that they reject. Then retry.
-    #[error("the application's snapshot code has failed: {reason}")]
+    #[error("{}: {reason}", wording::SNAPSHOT_FAILED)]
     Failed {
         /// The step that has failed, and the application's error or panic.
         reason: String,

@@ -40,12 +40,8 @@ pub use digest::Digest;
 pub(crate) use digest::executable_id;
 #[doc(hidden)]
 pub use digest::{build_of, request_fingerprint, request_hash};
-#[doc(hidden)]
-pub use encoding::says_cannot_decode;
 pub use encoding::{Encoding, check_command};
-pub(crate) use encoding::{
-    cannot_decode, check_decodable, encode, encode_or_explain, explain_decoding, explain_encoding,
-};
+pub(crate) use encoding::{check_decodable, encode, encode_or_explain, explain_decoding, explain_encoding};
 pub(crate) use feed::Page;
 pub use feed::{Feed, FeedView, Outbox, OutboxFull};
 pub(crate) use guard::{discard, guarded, reason_of};

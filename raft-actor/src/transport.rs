@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 use async_trait::async_trait;
 
 use crate::{
+    error::wording::says_not_a_member,
     message::Envelope,
     status::Evidence,
     types::{GroupId, NodeId},
@@ -61,7 +62,19 @@ pub trait Transport: Send + Sync + 'static {
     }
 }
 
-pub(crate) const NO_EVIDENCE: &str = "the transport does not implement `Transport::evidence`";
+const NO_EVIDENCE: &str = "the transport does not implement `Transport::evidence`";
+
+impl TransportError {
+    /// Recognizes the default of [`Transport::evidence`]. An application's wrapper may keep only its text.
+    pub(crate) fn is_unsupported(&self) -> bool {
+        self.to_string().contains(NO_EVIDENCE)
+    }
+
+    /// Returns whether the peer belongs to a cluster without `node`.
+    pub(crate) fn is_not_a_member(&self, node: NodeId) -> bool {
+        matches!(self, TransportError::Refused { reason, .. } if says_not_a_member(reason, node))
+    }
+}
 
 /// An open connection to one peer.
 #[async_trait]

@@ -45,7 +45,7 @@ use crate::{
     config::Config,
     core::Input,
     entry::{SnapshotMeta, SnapshotView},
-    error::{SnapshotError, WriteError, panic_message},
+    error::{SnapshotError, WriteError, panic_message, wording::PANICKED},
     membership::{Membership, decision::ApplyFailure},
     runtime::{
         actor::{Actor, Context, yield_once},
@@ -593,7 +593,7 @@ impl Machine {
             let is_survivable = outcome.is_err() || self.is_durable;
             let (event, cause) = match &outcome {
                 Ok(result) => ("failed", result.as_ref().err().map(ToString::to_string).unwrap_or_default()),
-                Err(panic) => ("panicked", panic_message(&**panic).to_owned()),
+                Err(panic) => (PANICKED, panic_message(&**panic).to_owned()),
             };
             let mut entries = self.batches.iter().flat_map(|batch| &batch.entries[batch.received..]);
             let entry = entries.find(|entry| entry.id == turn.last.0).filter(|_| is_survivable);

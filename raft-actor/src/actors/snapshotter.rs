@@ -10,7 +10,7 @@ use super::messages::{ToConsensus, ToReplicator, ToSnapshotter};
 use crate::{
     core::Input,
     entry::{SnapshotMeta, SnapshotView},
-    error::SnapshotError,
+    error::{SnapshotError, wording::PANICKED},
     message::{InstallSnapshot, Message},
     runtime::{
         Affinity,
@@ -140,7 +140,7 @@ impl Snapshotter {
         let consensus: Addr<ToConsensus> = self.consensus.clone();
         let task = async move {
             if let Err(message) = catch_panic(task).await {
-                consensus.send(ToConsensus::Failed { reason: format!("snapshots panicked: {message}") });
+                consensus.send(ToConsensus::Failed { reason: format!("snapshots {PANICKED}: {message}") });
             }
         };
         context.runtime().spawn("snapshot", Affinity::Any, Box::pin(task));

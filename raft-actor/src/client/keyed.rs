@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use crate::{
-    error::WriteError,
+    error::{WriteError, wording::Rejection},
     runtime::{SharedRuntime, sleep},
     sessions::{
         SessionId, SessionOutput,
         built_in::BuiltIn,
         keys::{KeyUse, LoggedKey},
     },
-    state_machine::says_cannot_decode,
     types::ClusterTime,
 };
 
@@ -26,7 +25,7 @@ impl KeyUse {
         send: impl Fn(LoggedKey) -> F,
     ) -> Result<SessionOutput<O>, WriteError> {
         match send(LoggedKey::Second(self)).await {
-            Err(WriteError::Rejected { reason }) if says_cannot_decode(&reason) => {}
+            Err(error) if error.is_rejected_as(Rejection::Undecodable) => {}
             result => return result,
         }
         send(LoggedKey::First(self)).await

@@ -2,7 +2,7 @@
 
 use super::{Attempts, Client, ClientConfig, Cluster, Shared};
 use crate::{
-    error::ReadError,
+    error::{ReadError, wording::QUERY_FAILED},
     node::Consistency,
     runtime::{Runtime, timeout},
     state_machine::{BatchStateMachine, Queries},
@@ -74,7 +74,7 @@ impl<S: Queries<Query: Clone>> Cluster<S> {
 /// Returns the error for a panic in [`Queries::answer`]. Other nodes would panic too, so clients do not
 /// retry.
 pub(crate) fn failed_query(reason: String) -> ReadError {
-    ReadError::Rejected { reason: format!("the application's code for this query has {reason}") }
+    ReadError::Rejected { reason: format!("{QUERY_FAILED} {reason}") }
 }
 
 /// Returns the error for an answer beyond an [`Allowance`](crate::state_machine::Allowance).

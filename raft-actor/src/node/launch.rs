@@ -31,7 +31,7 @@ use crate::{
     config::Config,
     core::Raft,
     entry::{Entry, LogState, LogWrite, Payload, SnapshotMeta},
-    error::StartError,
+    error::{StartError, wording::PANICKED},
     membership::{Membership, MembershipError},
     observer::Observer,
     runtime::{
@@ -427,7 +427,7 @@ impl ActorStarter {
         start(&self.runtime, name, Affinity::Group(self.group), &mailbox, actor, move |exit| {
             if let Exit::Panicked(message) = exit {
                 // If this is the consensus actor itself, it does not receive the message any more.
-                let reason = format!("{name} panicked: {message}");
+                let reason = format!("{name} {PANICKED}: {message}");
                 shutdown.fail(reason.clone());
                 consensus.send(ToConsensus::Failed { reason });
             }

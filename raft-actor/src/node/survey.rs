@@ -14,7 +14,7 @@ use crate::{
     snapshot::LOWER_HALF,
     status::{Evidence, Status},
     storage::StorageError,
-    transport::{NO_EVIDENCE, Transport, TransportError},
+    transport::{Transport, TransportError},
     types::{GroupId, NodeId, Role},
 };
 
@@ -109,6 +109,7 @@ impl Survey {
                     }
                     Ok(Some(Err(error))) => {
                         responses.is_stranger |= error.is_not_a_member(self.node);
+                        responses.is_unsupported |= error.is_unsupported();
                         responses.errors.insert(peer, error.to_string());
                     }
                     _ => _ = responses.errors.insert(peer, format!("node {peer} does not respond")),
@@ -188,14 +189,11 @@ pub(crate) struct Responses {
     errors: BTreeMap<NodeId, String>,
     /// Whether a peer follows a leader whose cluster lacks this node.
     pub(super) is_stranger: bool,
+    /// Whether the transport can't ask any node.
+    pub(crate) is_unsupported: bool,
 }
 
 impl Responses {
-    /// Returns whether the transport can't ask any node.
-    pub(crate) fn is_unsupported(&self) -> bool {
-        self.errors.values().any(|error| error.contains(NO_EVIDENCE))
-    }
-
     /// Returns the response of each process with this id.
     pub(crate) fn of_node(&self, node: NodeId) -> impl Iterator<Item = &Evidence> {
         self.nodes.iter().filter(move |it| it.0 == node).map(|it| &it.1)

@@ -16,12 +16,12 @@ use super::{
 };
 use crate::{
     compat::shards::check_legacy_write,
-    error::{SessionError, WriteError},
+    error::{SessionError, WriteError, wording::cannot_decode},
     message::{Envelope, ShardMessage},
     node::AnyNode,
     runtime::{Affinity, Permit, timeout},
     sessions::{SessionCommand, SessionOutput, built_in::BuiltIn},
-    state_machine::{Allowance, Encoding, StateMachineError, cannot_decode, reason_of},
+    state_machine::{Allowance, Encoding, StateMachineError, reason_of},
     types::{GroupId, NodeId},
 };
 

@@ -5,7 +5,7 @@ use postcard::ser_flavors::Size;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{BatchStateMachine, StateMachineError, guard::panic_as_error, message_pack};
-use crate::{error::WriteError, types::NodeId};
+use crate::error::WriteError;
 
 /// How commands, outputs, queries and their answers are encoded in the log and on the network. See
 /// [`StateMachine::ENCODING`](super::StateMachine::ENCODING).
@@ -147,17 +147,6 @@ pub(crate) fn explain_encoding(error: StateMachineError) -> String {
 
 pub(crate) fn explain_decoding(error: StateMachineError) -> String {
     explain("cannot decode the encoded command", &error)
-}
-
-/// Says why a request is rejected that its sender can decode, but `node` cannot.
-pub(crate) fn cannot_decode(node: NodeId, cause: &str) -> String {
-    format!("node {node} cannot decode the request ({cause:.300}); upgrade all members, then retry")
-}
-
-/// Recognizes that text, which is all that older leaders send. This is public only for `raft-net-http`.
-pub fn says_cannot_decode(reason: &str) -> bool {
-    let rest = reason.strip_prefix("node ").map(|it| it.trim_start_matches(|it: char| it.is_ascii_digit()));
-    rest.is_some_and(|it| it.starts_with(" cannot decode the request ("))
 }
 
 fn explain(what: &str, error: &StateMachineError) -> String {

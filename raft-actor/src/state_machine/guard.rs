@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::StateMachineError;
-use crate::error::{one_line, panic_message};
+use crate::error::{one_line, panic_message, wording::PANICKED};
 
 /// The maximum length of a reason. An error can quote a whole value, and every status repeats the reason.
 const REASON_CHARS_MAX: usize = 1000;
@@ -40,7 +40,7 @@ pub(crate) fn discard<T>(value: T) {
 pub(crate) fn reason_of(failure: thread::Result<StateMachineError>) -> String {
     let reason: String = match failure {
         Ok(error) => error.to_string(),
-        Err(panic) => format!("panicked: {}", panic_message(&*panic)),
+        Err(panic) => format!("{PANICKED}: {}", panic_message(&*panic)),
     };
     one_line(&format!("{reason:.REASON_CHARS_MAX$}"))
 }

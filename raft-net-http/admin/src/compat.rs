@@ -2,12 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use raft_actor::{
-    status::Evidence,
-    types::{GroupId, NodeId},
-};
+use raft_actor::{status::Evidence, types::GroupId};
 use raft_actor_protocol::NodeStatus;
-use raft_net_http::handshake::HandshakeError;
 
 /// Such a node sends no evidence, and sends all its groups even if the request names `only` one.
 pub(crate) fn evidence_of(statuses: &mut BTreeMap<GroupId, NodeStatus>, only: Option<GroupId>) -> Evidence {
@@ -15,9 +11,4 @@ pub(crate) fn evidence_of(statuses: &mut BTreeMap<GroupId, NodeStatus>, only: Op
     let mut evidence = Evidence::default();
     evidence.groups.extend(statuses.iter().map(|(id, status)| (*id, status.into())));
     evidence
-}
-
-/// Every release rejects a handshake with text only, and `TransportError` has no field for a kind.
-pub(crate) fn is_not_a_member(error: &str, node: NodeId) -> bool {
-    error.contains(&HandshakeError::NotAMember { node }.to_string())
 }

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use futures_util::future::join_all;
 use raft_actor::{
     groups::Groups,
+    internal::says_not_a_member,
     status::{Cause, Evidence, GroupHealth, Health, ShardLayout, StateDigest, Status},
     types::{ClusterTime, GroupId, LogId, NodeId},
 };
@@ -220,7 +221,7 @@ impl Survey {
     /// Only a node with a leader rejects a stranger, so the cluster works without the node that has asked.
     fn removal_of(&self, asked: NodeId) -> Option<Summary> {
         let error_of = |node: &NodeId| self.statuses.get(node)?.as_ref().err();
-        let refuses = |node: &NodeId| error_of(node).is_some_and(|it| compat::is_not_a_member(it, asked));
+        let refuses = |node: &NodeId| error_of(node).is_some_and(|it| says_not_a_member(it, asked));
         let members = self.addresses.iter().filter(|(node, _)| refuses(node));
         let members = Vec::from_iter(members.map(|(node, address)| format!("node {node} at {address}")));
         // A node that waits to be added is rejected, too.

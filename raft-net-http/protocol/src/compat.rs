@@ -2,7 +2,9 @@
 //!
 //! Nodes of 0.1.1 do not send the field `reason`, and its clients search the messages. Released types such as
 //! `ApiError` and `ClientError` can't get another field. So each reason has a fixed phrase, with which its
-//! message begins. `reason.rs` and `Outcome::of` write the phrase, and only [`Reason::of`] reads it.
+//! message begins. `raft-actor`, `reason.rs` and `Outcome::of` write it, and only [`Reason::of`] reads it.
+
+use raft_actor::internal;
 
 use crate::reason::Reason;
 
@@ -11,11 +13,11 @@ const PHRASES: [(Reason, &str); 9] = [
     (Reason::ShardRequired, "each session belongs to one shard"),
     (Reason::GroupNotFound, "none of the nodes that respond runs group"),
     (Reason::ReplicaNotStarted, "does not run this group"),
-    (Reason::SnapshotUnsupported, "this node takes no snapshots"),
-    (Reason::SnapshotBusy, "no snapshot can be taken now"),
-    (Reason::SnapshotFailed, "the application's snapshot code has failed"),
-    (Reason::ApplicationFailed, "the application has failed on this command"),
-    (Reason::ApplicationFailed, "the application's code for this query has"),
+    (Reason::SnapshotUnsupported, internal::NO_SNAPSHOTS),
+    (Reason::SnapshotBusy, internal::SNAPSHOT_BUSY),
+    (Reason::SnapshotFailed, internal::SNAPSHOT_FAILED),
+    (Reason::ApplicationFailed, internal::COMMAND_FAILED),
+    (Reason::ApplicationFailed, internal::QUERY_FAILED),
 ];
 
 impl Reason {

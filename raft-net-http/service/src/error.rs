@@ -3,7 +3,7 @@
 use std::fmt;
 
 use actix_web::{HttpResponse, ResponseError, http::StatusCode};
-use raft_actor::{FeedError, ReadError, WriteError};
+use raft_actor::{FeedError, ReadError, WriteError, internal::without_panic_text};
 use raft_actor_client::{
     ApiError,
     error::{Done, ErrorKind},
@@ -19,15 +19,6 @@ pub struct Error {
     failure: Failure,
     /// Whether the application has chosen the message.
     is_own: bool,
-}
-
-/// Cuts a reason of the framework at a panic. Reasons cross nodes as plain text, and each one that quotes a
-/// panic has the word "panicked" before the quote.
-fn without_panic_text(reason: &str) -> String {
-    match reason.split_once("panicked") {
-        Some((before, _)) => format!("{before}panicked; see the logs of the nodes"),
-        None => reason.to_owned(),
-    }
 }
 
 impl Error {

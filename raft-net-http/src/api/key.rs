@@ -3,8 +3,9 @@
 use actix_web::HttpRequest;
 use raft_actor::{
     BatchStateMachine, Node, Sessions, Sharded, ShardedNode, WriteError,
+    internal::Rejection::{self, Unconfirmed, Undecodable},
     sessions::{KeyedRequest, SessionOutput},
-    state_machine::{request_fingerprint, request_hash, says_cannot_decode},
+    state_machine::{request_fingerprint, request_hash},
 };
 use raft_actor_protocol::{ApiError, error::ErrorKind, requests::IDEMPOTENCY_KEY_HEADER};
 use serde::Serialize;
@@ -116,7 +117,7 @@ pub async fn submit_keyed_to_shard<S: Sharded>(
 fn output_of<O>(result: Result<SessionOutput<O>, WriteError>) -> Result<O, Failure> {
     let output = result.map_err(|error| match error {
         // An earlier attempt may have been applied while that node was down, so the client must keep trying.
-        WriteError::Rejected { reason } if awaits_upgrade(&reason) => {
+        WriteError::Rejected { reason } if matches!(Rejection::of(&reason), Undecodable | Unconfirmed) => {
             ApiError::new(ErrorKind::Unavailable, reason)
         }
         error => error.into(),
@@ -125,9 +126,4 @@ fn output_of<O>(result: Result<SessionOutput<O>, WriteError>) -> Result<O, Failu
         SessionOutput::Output(output) => Ok(output),
         other => Err(unexpected(other)),
     }
-}
-
-/// Older leaders send only this text, so it can't become an error of its own.
-fn awaits_upgrade(reason: &str) -> bool {
-    says_cannot_decode(reason) || reason.starts_with("too few members confirm ")
 }

@@ -86,7 +86,7 @@ pub enum HandshakeError {
     #[error("the sender and this node both use node id {node}; give each node its own id")]
     SameId { node: NodeId },
     /// The sender is not a member of the cluster.
-    #[error("node {node} is not a member of the cluster")]
+    #[error("{}", raft_actor::internal::not_a_member(*.node))]
     NotAMember { node: NodeId },
     /// Another running process uses the node id of the sender.
     #[error(

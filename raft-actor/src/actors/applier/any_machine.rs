@@ -8,7 +8,7 @@ use super::turn::Turn;
 use crate::{
     actors::messages::AnyOutput,
     entry::SnapshotView,
-    error::WriteError,
+    error::{WriteError, wording::skipped},
     state_machine::{
         Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, Encoding, MachineType, RecordChange,
         Records, SharedMonitor, StateMachineError, discard,
@@ -168,7 +168,7 @@ impl<O> Decoder<'_, '_, O> {
 
     #[cold]
     fn keep_skip(&mut self, id: LogId, is_in_session: bool) {
-        self.keep_error(id, WriteError::skipped(is_in_session));
+        self.keep_error(id, WriteError::Rejected { reason: skipped(is_in_session) });
     }
 
     #[cold]

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::{AnyMachine, read_back::with_read_back, skips::Skips, turn::Turn, watchdog::ProgressFlag};
 use crate::{
     entry::{Entry, Payload, SnapshotMeta, SnapshotView},
-    error::panic_message,
+    error::{panic_message, wording::PANICKED},
     membership::{Membership, decision::Verdict},
     state_machine::{
         Encoding, Records, StateMachineError, guarded, position_in, position_record, take_failed_outside,
@@ -142,7 +142,7 @@ impl Replayer {
                 format!("this build can't decode it: {}", cause.unwrap_or(error))
             }
             Ok(Err(error)) => error.to_string(),
-            Err(panic) => format!("panicked: {}", panic_message(&*panic)),
+            Err(panic) => format!("{PANICKED}: {}", panic_message(&*panic)),
         };
         let is_cause = turn.is_unreadable || (turn.in_progress.is_some() && !take_failed_outside());
         let command = command.filter(|_| is_cause).and_then(|it| (machine_type.application_part)(it));

@@ -25,11 +25,11 @@ use crate::{
     config::Config,
     core::{Input, Raft},
     entry::SnapshotMeta,
-    error::{ReadError, SnapshotError, WriteError},
+    error::{ReadError, SnapshotError, WriteError, wording::cannot_decode},
     membership::{ChangeError, MembershipChange, TransferError},
     message::{ForwardMembershipChange, ForwardWrites, Message},
     runtime::{Permits, Watch},
-    state_machine::{MachineType, cannot_decode},
+    state_machine::MachineType,
     types::{LogIndex, NodeId, Role, Term, Time},
 };
 

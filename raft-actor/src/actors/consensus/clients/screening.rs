@@ -20,8 +20,9 @@ use super::writes::NewWrite;
 use crate::{
     actors::consensus::peers::Peers,
     core::Raft,
+    error::wording::{UNCONFIRMED, cannot_decode},
     message::{CommandCheck, Message},
-    state_machine::{Encoding, MachineType, cannot_decode},
+    state_machine::{Encoding, MachineType},
     types::{NodeId, Time},
 };
 
@@ -200,9 +201,7 @@ impl Screening {
         writes.extend(held.extract_if(.., is_postcard));
         self.held = held.into();
         while let Some(write) = self.held.pop_front_if(|write| write.deadline <= now) {
-            let reason = "too few members confirm that they can decode the command; upgrade all members, \
-                then retry";
-            reject(self.machine_type, write, reason);
+            reject(self.machine_type, write, UNCONFIRMED);
         }
     }
 

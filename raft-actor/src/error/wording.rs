@@ -1,0 +1,69 @@
+//! Writes and parses the errors that released interfaces carry only as text. Older nodes and clients parse
+//! them too, so the wording must never change.
+#![allow(missing_docs, reason = "the texts explain themselves")]
+
+use crate::types::NodeId;
+
+// `Reason::of` in `raft-actor-protocol` parses these five beginnings.
+pub const COMMAND_FAILED: &str = "the application has failed on this command";
+pub const QUERY_FAILED: &str = "the application's code for this query has";
+pub const SNAPSHOT_FAILED: &str = "the application's snapshot code has failed";
+pub const SNAPSHOT_BUSY: &str = "no snapshot can be taken now";
+pub const NO_SNAPSHOTS: &str = "this node takes no snapshots";
+
+/// The meaning of the reason in a [`WriteError::Rejected`](super::WriteError::Rejected).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rejection {
+    /// The session has recorded a skip, so the error also holds for all other attempts of the write.
+    SkippedInSession,
+    Undecodable,
+    Unconfirmed,
+    Other,
+}
+
+impl Rejection {
+    pub fn of(reason: &str) -> Rejection {
+        match reason.strip_prefix("node ").map(|it| it.trim_start_matches(|it: char| it.is_ascii_digit())) {
+            Some(rest) if rest.starts_with(" cannot decode the request (") => Rejection::Undecodable,
+            _ if reason.starts_with("too few members confirm ") => Rejection::Unconfirmed,
+            _ if reason == skipped(true) => Rejection::SkippedInSession,
+            _ => Rejection::Other,
+        }
+    }
+}
+
+/// Says why a request is rejected that its sender can decode, but `node` cannot.
+pub fn cannot_decode(node: NodeId, cause: &str) -> String {
+    format!("node {node} cannot decode the request ({cause:.300}); upgrade all members, then retry")
+}
+
+pub const UNCONFIRMED: &str =
+    "too few members confirm that they can decode the command; upgrade all members, then retry";
+
+/// The reason for a skipped command. It omits the panic, which can quote the data of other clients.
+pub fn skipped(is_in_session: bool) -> String {
+    let end = if is_in_session { "; no attempt of this write was applied, and none will be" } else { "" };
+    format!(
+        "{COMMAND_FAILED}, or on an identical one within a minute, so the cluster has skipped it; see the \
+         log of a node for the cause{end}"
+    )
+}
+
+/// Each reason that quotes a panic must have this word before the quote, which can contain secrets.
+pub(crate) const PANICKED: &str = "panicked";
+
+pub fn without_panic_text(reason: &str) -> String {
+    match reason.split_once(PANICKED) {
+        Some((before, _)) => format!("{before}{PANICKED}; see the logs of the nodes"),
+        None => reason.to_owned(),
+    }
+}
+
+/// The refusal of a stranger, as the contract of `Transport` demands it.
+pub fn not_a_member(node: NodeId) -> String {
+    format!("node {node} is not a member of the cluster")
+}
+
+pub fn says_not_a_member(error: &str, node: NodeId) -> bool {
+    error.contains(&not_a_member(node))
+}
