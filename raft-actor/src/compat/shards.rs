@@ -4,6 +4,16 @@ use std::collections::BTreeMap;
 
 use crate::{error::WriteError, shards::versions::Probe, types::NodeId};
 
+impl WriteError {
+    /// The reply of a legacy node to a request that a later release has added.
+    pub(crate) const LEGACY_REPLY: WriteError = WriteError::Malformed;
+
+    /// Recognizes that reply from any older release. `Encoding::rejection` writes it.
+    pub(crate) fn is_unknown_request(&self) -> bool {
+        matches!(self, WriteError::Malformed | WriteError::Rejected { .. })
+    }
+}
+
 /// A legacy node ignores trailing bytes, so it would drop a new field, and acknowledge the write.
 pub(crate) fn check_legacy_write(since: u32, in_force: u32) -> Result<(), WriteError> {
     if since > in_force { Err(WriteError::NotYet { version: since, in_force }) } else { Ok(()) }

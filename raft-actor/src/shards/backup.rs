@@ -262,7 +262,7 @@ pub(super) fn problem(outcome: Outcome) -> String {
     match outcome {
         Ok(Reply::Step(Err(reason))) | Err(WriteError::Rejected { reason }) => reason,
         Ok(_) => "unexpected reply".to_owned(),
-        Err(WriteError::Malformed) => "its release has no backups of shards; upgrade it".to_owned(),
+        Err(WriteError::LEGACY_REPLY) => "its release has no backups of shards; upgrade it".to_owned(),
         Err(WriteError::Unknown) => "no reply in time".to_owned(),
         Err(WriteError::Stopped) => "it does not run the group".to_owned(),
         Err(error) => error.to_string(),

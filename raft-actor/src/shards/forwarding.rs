@@ -40,7 +40,7 @@ impl Router {
         match self.forward(node, target, Request::Command { since, command }).await? {
             Ok(Reply::Undecodable(reason)) => Ok(Err(unusable(reason))),
             // The node runs release 0.1.1, which knows only `Request::Write`.
-            Err(WriteError::Malformed) => {
+            Err(WriteError::LEGACY_REPLY) => {
                 check_legacy_write(since, self.decided_version())?;
                 self.forward(node, target, Request::Write(write)).await
             }

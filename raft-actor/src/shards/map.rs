@@ -196,9 +196,13 @@ pub(super) enum MapCommand {
     },
 }
 
-/// Returns why a group can't join a full map.
+/// Returns why a group can't join a full map. The nodes of all releases parse this text.
 pub(super) fn too_many_groups(groups_max: u32) -> String {
     format!("the cluster has the maximum of {groups_max} groups; remove one first")
+}
+
+pub(super) fn needs_join_many(reason: &str) -> bool {
+    reason == too_many_groups(FEW_GROUPS_MAX)
 }
 
 impl ShardMap {

@@ -14,7 +14,7 @@ use super::{
     extension::ShardExtension,
     map::{
         FEW_GROUPS_MAX, GROUPS_MAX, MapChange, MapCommand, MapError, MapMachine, SHARDS_MAX, ShardMap,
-        too_many_groups,
+        needs_join_many,
     },
     repair::repair,
     replicas::{follow_map, report_members, run_replicas, with_storage},
@@ -289,9 +289,7 @@ impl Router {
                 self.check_removal(group).await?;
             }
             match (self.map_node.write(MapCommand::Change(change.clone())).await?, change) {
-                (Err(reason), MapChange::Join { group, members })
-                    if reason == too_many_groups(FEW_GROUPS_MAX) =>
-                {
+                (Err(reason), MapChange::Join { group, members }) if needs_join_many(&reason) => {
                     self.join_many(group, members).await
                 }
                 (result, _) => result.map_err(MapError::Refused),

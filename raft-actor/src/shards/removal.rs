@@ -41,7 +41,7 @@ impl Router {
     pub(super) async fn check_removal(&self, group: GroupId) -> Result<(), MapError> {
         let reply = self.send_to_group(whole(group), Request::Stages);
         let reply = timeout(self.runtime(), self.attempt_timeout(), reply).await;
-        let is_older = matches!(reply, Some(Err(WriteError::Malformed | WriteError::Rejected { .. })));
+        let is_older = matches!(&reply, Some(Err(error)) if error.is_unknown_request());
         let stages: Option<BTreeMap<ShardId, (u64, Stage)>> = match reply {
             Some(Ok(Reply::Stages(bytes))) => postcard::from_bytes(&bytes).ok(),
             // The group is unavailable, or runs an older release. It may have a copy of any shard.
@@ -108,7 +108,7 @@ impl Router {
             Ok(Some(_)) => Err("that shard is missing; if its copy has no group to move to, start one with \
                                 `raftctl shard join`; see `raftctl health`"
                 .to_owned()),
-            Err(error) if error.downcast_ref() == Some(&WriteError::Malformed) => {
+            Err(error) if error.downcast_ref() == Some(&WriteError::LEGACY_REPLY) => {
                 Err("a node with release 0.1.1 can't report that shard; upgrade all nodes".to_owned())
             }
             Err(error) => Err(unconfirmed(&error.to_string())),
@@ -122,7 +122,7 @@ impl Router {
             // No group has this shard.
             let nothing = Target { shard: ShardId(u32::MAX), ..whole(group) };
             let read = self.look(nothing.shard, nothing.owner).await;
-            matches!(read, Ok(_) | Err(WriteError::Malformed | WriteError::Rejected { .. }))
+            read.err().is_none_or(|error| error.is_unknown_request())
                 && self.send_to_group(nothing, Request::Index(None)).await.is_err()
         };
         let probes = map.groups.keys().map(|&group| async move {

@@ -281,7 +281,7 @@ impl Router {
             // The node may run release 0.1.2, and another member a later one.
             Request::Index(_) | Request::Feed { .. } => {
                 Ok(match self.forward(node, target, request).await? {
-                    Err(error @ (WriteError::Malformed | WriteError::Rejected { .. })) => {
+                    Err(error) if error.is_unknown_request() => {
                         Err(unreachable(format!("node {node} can't report the changes of a shard: {error}")))
                     }
                     outcome => outcome,

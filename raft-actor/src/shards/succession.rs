@@ -21,6 +21,9 @@ use crate::{
 
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
+/// The reason with which a follower of any release refuses a [`Request::TakeOver`].
+pub(super) const NOT_LEADER: &str = "";
+
 /// The task of the map's leader. It keeps no state that the next leader would need.
 pub(super) async fn lead_successions(router: Arc<Router>) {
     let mut failing_since: BTreeMap<(GroupId, NodeId), Time> = BTreeMap::new();
@@ -91,14 +94,14 @@ impl Router {
             let request = self.send_to_node(node, target, Request::TakeOver { old, new });
             match timeout(self.runtime(), self.config.election_timeout_max, request).await {
                 Some(Ok(Reply::Step(Ok(())))) => return Ok(()),
-                Some(Ok(Reply::Step(Err(cause)))) if !cause.is_empty() => reason = cause,
+                Some(Ok(Reply::Step(Err(cause)))) if cause != NOT_LEADER => reason = cause,
                 _ => {}
             }
         }
         Err(reason)
     }
 
-    /// Succeeds if this replica leads, and the move is complete or advances. A follower has no reason.
+    /// Succeeds if this replica leads, and the move is complete or advances.
     pub(super) async fn take_over(&self, replica: &Replica, old: NodeId, new: NodeId) -> Result<(), String> {
         let address = self.peers.address(new).ok_or("the successor is unknown")?;
         replica.take_over(old, new, address);
@@ -109,7 +112,7 @@ impl Router {
             Role::Leader if !members.contains(old) || members.is_joint() => Ok(()),
             Role::Leader if is_copying && status.replication_error.is_none() => Ok(()),
             Role::Leader => Err("the successor does not catch up".to_owned()),
-            _ => Err(String::new()),
+            _ => Err(NOT_LEADER.to_owned()),
         }
     }
 }

@@ -82,7 +82,7 @@ impl Router {
         let ask = self.send_to_node(node, Target::NODE, Request::Release);
         match timeout(self.runtime(), self.config.election_timeout_max, ask).await {
             Some(Ok(Reply::Release(release))) => Probe::Known(release),
-            Some(Err(WriteError::Malformed)) => Probe::Legacy,
+            Some(Err(WriteError::LEGACY_REPLY)) => Probe::Legacy,
             _ => Probe::Silent,
         }
     }
