@@ -88,10 +88,12 @@ impl Settings {
         let map_log: PathBuf = self.node.data.join("group0").join(LOG_DIRECTORY);
         let has_shards = |file: &PathBuf| match BackupReader::open(file) {
             Ok(backup) => backup.shards().is_some(),
-            // Only the check itself can read a URL.
+            // Only the check itself can read a URL. A sharded backup adds no problem to it.
             Err(_) => {
-                let problems = self.node.check_sharded(true).err().map(|it| it.problems).unwrap_or_default();
-                !problems.iter().any(|problem| problem.starts_with("restore:"))
+                let mut without_backup = self.node.clone();
+                without_backup.restore = None;
+                let count = |it: &settings::Settings| it.check_sharded(true).map_err(|it| it.problems.len());
+                count(&self.node) == count(&without_backup)
             }
         };
         let is_sharded: bool = FileLog::is_new(self.log_directory())

@@ -212,23 +212,24 @@ impl WatchStream {
         let progress_due = create.progress_notify.then(|| Instant::now() + PROGRESS_EVERY);
         let filter = create.filter();
         let problem = if start < 0 {
-            "etcdserver: mvcc: required revision has been compacted"
+            Some("etcdserver: mvcc: required revision has been compacted")
         } else if filter.is_empty() {
-            "mvcc: watcher range is empty"
+            Some("mvcc: watcher range is empty")
         } else if self.watches.contains_key(&id) {
-            "mvcc: duplicate watch ID provided on the WatchStream"
+            Some("mvcc: duplicate watch ID provided on the WatchStream")
         } else if self.watches.len() == WATCHES_MAX {
-            "etcdserver: too many watches on one connection"
+            Some("etcdserver: too many watches on one connection")
         } else {
-            ""
+            None
         };
         // From now on, the watch learns about all changes.
-        let subscription = problem.is_empty().then(|| self.keys.watches.add(filter, &self.wake));
+        let subscription = problem.is_none().then(|| self.keys.watches.add(filter, &self.wake));
         let Summary { revision, compacted, .. } = self.keys.api.summary().await?;
         let answer =
             WatchJson { header: self.keys.api.header(revision), created: true, ..WatchJson::default() };
         let Some(mut subscription) = subscription else {
-            let refused = WatchJson { watch_id: NO_WATCH, canceled: true, cancel_reason: problem, ..answer };
+            let cancel_reason = problem.unwrap_or_default();
+            let refused = WatchJson { watch_id: NO_WATCH, canceled: true, cancel_reason, ..answer };
             self.ready.push_back(message(refused));
             return Ok(());
         };
