@@ -1,6 +1,6 @@
 //! Checks the files for Prometheus and Grafana.
 
-use raft_actor::internal::ProblemKind;
+use raft_actor::internal::PROBLEM_NAMES;
 use raft_actor_admin::metrics::METRICS;
 use serde_json::Value;
 
@@ -80,7 +80,7 @@ fn the_tables_of_alarms_have_exactly_the_listed_problems() {
     let first_cells = section.lines().filter_map(|line| line.strip_prefix('|')?.split('|').next());
     let mut explained = Vec::from_iter(first_cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)));
     let of_example = ["store_full", "store_corrupt"];
-    let mut listed = [ProblemKind::NAMES, &of_example].concat();
+    let mut listed = [PROBLEM_NAMES, &of_example].concat();
     explained.sort_unstable();
     listed.sort_unstable();
     assert_eq!(explained, listed);

@@ -523,9 +523,10 @@ impl<'a> Attempts<'a> {
 
     /// Returns the leader that the error names, if any. Fails if no further attempt can succeed.
     fn failed(&mut self, error: WriteError) -> Result<Option<NodeId>, ClientError> {
+        let is_final = |reason: &str| Rejection::of(reason) == Rejection::SkippedInSession;
         match error {
             WriteError::TooLarge { .. } | WriteError::Malformed | WriteError::Rejected { .. }
-                if !self.unknown || error.is_rejected_as(Rejection::SkippedInSession) =>
+                if !self.unknown || matches!(&error, WriteError::Rejected { reason } if is_final(reason)) =>
             {
                 return Err(ClientError::Refused(error));
             }

@@ -91,12 +91,6 @@ pub enum WriteError {
     },
 }
 
-impl WriteError {
-    pub(crate) fn is_rejected_as(&self, kind: wording::Rejection) -> bool {
-        matches!(self, WriteError::Rejected { reason } if wording::Rejection::of(reason) == kind)
-    }
-}
-
 /// Why a read failed. Reads change nothing, so you can always retry them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]

@@ -1,3 +1,3 @@
 //! Items that only connect the crates of the framework. Any release can change them.
 
-pub use crate::{error::wording::*, status::problems::ProblemKind};
+pub use crate::{error::wording::*, status::problems::*};

@@ -25,7 +25,7 @@ impl KeyUse {
         send: impl Fn(LoggedKey) -> F,
     ) -> Result<SessionOutput<O>, WriteError> {
         match send(LoggedKey::Second(self)).await {
-            Err(error) if error.is_rejected_as(Rejection::Undecodable) => {}
+            Err(WriteError::Rejected { reason }) if Rejection::of(&reason) == Rejection::Undecodable => {}
             result => return result,
         }
         send(LoggedKey::First(self)).await

@@ -53,10 +53,8 @@ pub fn skipped(is_in_session: bool) -> String {
 pub(crate) const PANICKED: &str = "panicked";
 
 pub fn without_panic_text(reason: &str) -> String {
-    match reason.split_once(PANICKED) {
-        Some((before, _)) => format!("{before}{PANICKED}; see the logs of the nodes"),
-        None => reason.to_owned(),
-    }
+    let Some((before, _)) = reason.split_once(PANICKED) else { return reason.to_owned() };
+    format!("{before}{PANICKED}; see the logs of the nodes")
 }
 
 /// The refusal of a stranger, as the contract of `Transport` demands it.

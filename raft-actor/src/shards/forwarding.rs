@@ -39,7 +39,6 @@ impl Router {
             self.application.encode_write(write).map_err(unusable)?;
         match self.forward(node, target, Request::Command { since, command }).await? {
             Ok(Reply::Undecodable(reason)) => Ok(Err(unusable(reason))),
-            // The node runs release 0.1.1, which knows only `Request::Write`.
             Err(WriteError::LEGACY_REPLY) => {
                 check_legacy_write(since, self.decided_version())?;
                 self.forward(node, target, Request::Write(write)).await

@@ -12,9 +12,8 @@ const BURST_TIME: Duration = Duration::from_secs(2);
 pub(super) fn of(evidence: &Evidence) -> Vec<Alarm> {
     // One alarm per task, however many groups run it.
     let tasks: BTreeMap<_, _> = evidence.groups.values().flat_map(|it| &it.failing_tasks).collect();
-    let of_tasks = tasks
-        .into_iter()
-        .map(|(name, reason)| ProblemKind::TaskFailing.alarm(format!("The task `{name}` fails: {reason}")));
+    let failing = |(name, reason)| format!("The task `{name}` fails: {reason}");
+    let of_tasks = tasks.into_iter().map(|task| ProblemKind::TaskFailing.alarm(failing(task)));
     // A follower can lag, and a drill delivers nothing.
     let leaders = evidence.groups.values().filter(|it| it.role == Role::Leader && !it.is_drill);
     let filling = leaders

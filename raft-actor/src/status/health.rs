@@ -2,9 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{
-    Alarm, Cause, Evidence, GroupHealth, Impact, application_alarms, log_alarms, problems::ProblemKind,
-};
+use super::{Alarm, Cause, Evidence, GroupHealth, Impact, application_alarms, log_alarms, problems};
 use crate::types::{GroupId, NodeId, ShardId};
 
 /// The health of a cluster. Tools, probes and metrics all derive from it.
@@ -69,7 +67,7 @@ impl Health {
             let of_drill = (has_production && evidence.is_drill()).then(|| {
                 let message = "The setting `drill` is on, but not on all members. While such a node leads, \
                                nothing is delivered. Use the same value on every node.";
-                ProblemKind::PartialDrill.alarm(message)
+                problems::ProblemKind::PartialDrill.alarm(message)
             });
             let of_node = application_alarms::of(evidence).into_iter().chain(of_release).chain(of_drill);
             for alarm in evidence.alarms.iter().cloned().chain(of_logs).chain(of_node) {

@@ -6,11 +6,8 @@ macro_rules! problems {
     ($($kind:ident $name:literal,)*) => {
         #[derive(Clone, Copy, Debug)]
         pub enum ProblemKind { $($kind),* }
-
-        impl ProblemKind {
-            /// Metrics, JSON and older releases use these names, so they must never change.
-            pub const NAMES: &[&str] = &[$($name),*];
-        }
+        /// Metrics, JSON and older releases use these names, so they must never change.
+        pub const PROBLEM_NAMES: &[&str] = &[$($name),*];
     };
 }
 
@@ -39,7 +36,7 @@ problems! {
 
 impl ProblemKind {
     pub fn name(self) -> &'static str {
-        Self::NAMES[self as usize]
+        PROBLEM_NAMES[self as usize]
     }
 
     pub fn alarm(self, message: impl Into<String>) -> Alarm {

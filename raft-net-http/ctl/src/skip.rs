@@ -57,10 +57,7 @@ fn was_applied(operator: &Operator) -> Result<bool, Failure> {
     while began.elapsed() < TIMEOUT {
         let (cluster, health) = operator.cluster_health()?;
         if cluster.leader.and_then(|leader| cluster.nodes.get(&leader)?.status.as_ref()).is_some() {
-            return Ok(health
-                .problems
-                .iter()
-                .any(|problem| problem.name == ProblemKind::ReplayFailed.name()));
+            return Ok(health.problems.iter().any(|it| it.name == ProblemKind::ReplayFailed.name()));
         }
         thread::sleep(RETRY_INTERVAL);
     }

@@ -54,11 +54,8 @@ pub fn cannot_start(error: impl Into<Box<dyn Error>>) -> ExitCode {
 /// A lack of file descriptors casts no doubt on the files. A node that has stopped reports only a text.
 pub(super) fn code_for_failure(reason: &str) -> ExitCode {
     let is_named = |number: Errno| reason.contains(&io::Error::from(number).to_string());
-    ExitCode::from(if is_named(Errno::MFILE) || is_named(Errno::NFILE) {
-        EXIT_PORT_BUSY
-    } else {
-        EXIT_FAILED
-    })
+    let is_temporary = is_named(Errno::MFILE) || is_named(Errno::NFILE);
+    ExitCode::from(if is_temporary { EXIT_PORT_BUSY } else { EXIT_FAILED })
 }
 
 /// For example, a machine can boot with a wrong clock, and correct it later.

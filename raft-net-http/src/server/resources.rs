@@ -72,11 +72,8 @@ impl Resources {
         let disk_bytes = disk.as_ref().map(|(_, bytes)| *bytes);
         let expiring = expiry.and_then(|expiry| expiry.alarm(SystemTime::now()));
         let mut notices = self.notices.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        notices.extend(
-            self.backups
-                .local_notice()
-                .map(|message| (ProblemKind::BackupsAreLocal.name().to_owned(), message)),
-        );
+        let local = self.backups.local_notice();
+        notices.extend(local.map(|message| (ProblemKind::BackupsAreLocal.name().to_owned(), message)));
         ResourceLevels {
             certificate_expiry: expiry.map(|expiry| expiry.certificate.min(expiry.authority)),
             disk_bytes,

@@ -66,9 +66,8 @@ pub struct HealthReport {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Finding {
-    /// The name of a [`Cause`], of an alarm or of a [notice](Evidence::notices), `no_quorum`,
-    /// `too_few_voters`, `succession`, `unfit`, `priority_zero`, `not_compared`, or `self_repair` for a cause
-    /// that heals by itself.
+    /// The name of a [`Cause`], of an alarm or of a [notice](Evidence::notices), or of another finding
+    /// such as `no_quorum`. The chapter on monitoring lists them all.
     pub name: String,
     /// The nodes that have the problem.
     pub nodes: Vec<NodeId>,
@@ -355,18 +354,14 @@ fn comparisons(health: &Health) -> Vec<Finding> {
         if let Some(divergence) = &group.comparison.divergence {
             let message =
                 comparison::divergence(divergence, (health.groups.len() > 1 || id.0 > 0).then_some(*id));
-            findings.push(Finding::new(
-                Cause::Diverged.name(),
-                divergence.odd.iter().copied().collect(),
-                &message,
-            ));
+            let odd = Vec::from_iter(divergence.odd.iter().copied());
+            findings.push(Finding::new(Cause::Diverged.name(), odd, &message));
         }
     }
     // All groups of a process have the same build.
     let builds: Option<String> =
         health.groups.values().find_map(|group| comparison::builds(&group.comparison));
-    findings
-        .extend(builds.map(|message| Finding::new(ProblemKind::NotCompared.name(), Vec::new(), &message)));
+    findings.extend(builds.map(|it| Finding::new(ProblemKind::NotCompared.name(), Vec::new(), &it)));
     findings
 }
 
