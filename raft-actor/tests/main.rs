@@ -61,3 +61,4 @@ mod trace;
 mod versions;
 mod wait_for;
 mod witnesses;
+mod wording;

@@ -23,5 +23,6 @@ mod tls;
 mod tokens;
 mod transport;
 mod wire;
+mod wording;
 
 use raft_harness::ports;
