@@ -1,5 +1,4 @@
-//! Writes and parses the errors that released interfaces carry only as text. Older nodes and clients parse
-//! them too, so the wording must never change.
+//! Writes and parses the errors that released interfaces carry only as text. The wording must never change.
 #![allow(missing_docs, reason = "the texts explain themselves")]
 
 use crate::types::NodeId;
