@@ -13,7 +13,6 @@ use super::{
     routing::{Router, Target},
 };
 use crate::{
-    error::WriteError,
     membership::Membership,
     node::AnyNode,
     runtime::{sleep, timeout},
@@ -129,7 +128,7 @@ impl Router {
             match response {
                 Some(Ok(Reply::IsLeaving(true))) => others.leaving.insert(node),
                 Some(Ok(_)) => continue,
-                Some(Err(WriteError::Malformed | WriteError::Rejected { .. })) => others.older.insert(node),
+                Some(Err(error)) if error.is_unknown_request() => others.older.insert(node),
                 _ => others.silent.insert(node),
             };
         }

@@ -121,6 +121,9 @@ impl HealthReport {
             Vec::from_iter(causes(health).into_iter().filter(|((it, _), _)| *it != Cause::Diverged));
         causes.sort_by_key(|((cause, node), groups)| (*cause, led_group(*node, groups, health).is_none()));
         problems.extend(causes.iter().map(|(problem, groups)| finding(*problem, groups, health, evidence)));
+        if !problems.is_empty() {
+            problems.extend(waiting_repair(health, evidence));
+        }
         problems.extend(successions(health));
         problems.extend(unfit_nodes(health));
         problems.extend(voters_without_priority(health));
@@ -290,6 +293,14 @@ fn missing_voters(health: &Health, evidence: &BTreeMap<NodeId, Evidence>) -> imp
         );
         Finding::new(ProblemKind::TooFewVoters.name(), Vec::new(), &message)
     })
+}
+
+fn waiting_repair(health: &Health, evidence: &BTreeMap<NodeId, Evidence>) -> Option<Finding> {
+    // Group 0 comes first, and decides for the data groups.
+    let (id, group) = health.groups.first_key_value()?;
+    let reason = evidence.get(&group.leader?)?.groups.get(id)?.repair_waits.as_ref()?;
+    let message = format!("Before its next repair, the leader waits {reason}.");
+    Some(Finding::new(ProblemKind::RepairWaits.name(), Vec::new(), &message))
 }
 
 fn successions(health: &Health) -> impl Iterator<Item = Finding> {
