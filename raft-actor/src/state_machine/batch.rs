@@ -491,7 +491,8 @@ impl<'a, M: BatchStateMachine> Batch<'a, M> {
     }
 
     /// See [`BatchSource::encoded_command`].
-    pub(crate) fn encoded_command(&self) -> &[u8] {
+    #[doc(hidden)]
+    pub fn encoded_command(&self) -> &[u8] {
         self.source.encoded_command()
     }
 

@@ -111,11 +111,9 @@ impl<M: StateMachine> DurableMachine<M> {
     }
 }
 
+#[allow(deprecated, reason = "old releases need these members")]
 impl<M: StateMachine> BatchStateMachine for DurableMachine<M> {
-    type Command = M::Command;
-    type Output = M::Output;
-
-    const ENCODING: raft_actor::Encoding = M::ENCODING;
+    crate::forward::forward_commands!(M);
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, Self>) -> Result<(), StateMachineError> {
         self.machine.apply_batch(&mut Batch::new(&mut StoredBatch(batch)))?;
@@ -147,10 +145,6 @@ impl<M: StateMachine> BatchStateMachine for DurableMachine<M> {
 
     fn named_outbox(&self, name: &str) -> Option<FeedView<'_>> {
         StateMachine::named_outbox(&self.machine, name)
-    }
-
-    fn is_retryable(output: &Self::Output) -> bool {
-        <M as StateMachine>::is_retryable(output)
     }
 
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
@@ -189,25 +183,13 @@ impl<M: StateMachine> BatchStateMachine for DurableMachine<M> {
         self.machine.version()
     }
 
-    fn since(command: &M::Command) -> u32 {
-        M::since(command)
-    }
-
-    fn encode_command(command: &M::Command) -> Result<Bytes, StateMachineError> {
-        M::encode_command(command)
-    }
-
-    fn decode_command(bytes: &Bytes) -> Result<M::Command, StateMachineError> {
-        M::decode_command(bytes)
-    }
-
     fn snapshot(&mut self) -> Result<Option<SnapshotView>, StateMachineError> {
         Ok(self.machine.snapshot())
     }
 
     fn restore(&mut self, records: &Records, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         self.own().into_iter().for_each(|own| own.prepare_restore(records.clone()));
-        let restored = self.machine.restore(reader);
+        let restored = BatchStateMachine::restore(&mut self.machine, records, reader);
         let Some(database) = &self.database else { return restored };
         if let Err(error) = restored {
             self.load_records()?;

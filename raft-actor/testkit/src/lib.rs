@@ -3,6 +3,7 @@
 pub mod bare_cores;
 pub mod cluster;
 pub mod database;
+mod forward;
 pub mod invariants;
 pub mod linearizability;
 pub mod memory;

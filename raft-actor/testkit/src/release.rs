@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use raft_actor::{
     entry::SnapshotView,
-    state_machine::{Digest, Encoding, FeedView, Position, StateMachine, StateMachineError},
+    state_machine::{Digest, FeedView, Position, StateMachine, StateMachineError},
     types::ClusterTime,
 };
 
@@ -23,11 +23,21 @@ pub enum Release<Previous, Current> {
     Current(Current),
 }
 
-impl<Previous: StateMachine, Current: StateMachine> StateMachine for Release<Previous, Current> {
-    type Command = Current::Command;
-    type Output = Current::Output;
+/// Calls a method of the release that runs.
+macro_rules! either {
+    ($release:ident.$($call:tt)+) => {
+        match $release {
+            Release::Previous(machine) => machine.$($call)+,
+            Release::Current(machine) => machine.$($call)+,
+        }
+    };
+}
 
-    const ENCODING: Encoding = Current::ENCODING;
+#[allow(deprecated, reason = "old releases need these members")]
+impl<Previous: StateMachine, Current: StateMachine> StateMachine for Release<Previous, Current> {
+    crate::forward::forward_commands!(Current);
+
+    const REPLACES_START_FROM_BACKUP: bool = Current::REPLACES_START_FROM_BACKUP;
 
     /// # Panics
     ///
@@ -49,17 +59,11 @@ impl<Previous: StateMachine, Current: StateMachine> StateMachine for Release<Pre
     }
 
     fn change_feed(&self) -> Option<FeedView<'_>> {
-        match self {
-            Release::Previous(machine) => machine.change_feed(),
-            Release::Current(machine) => machine.change_feed(),
-        }
+        either!(self.change_feed())
     }
 
     fn outbox_view(&self) -> Option<FeedView<'_>> {
-        match self {
-            Release::Previous(machine) => machine.outbox_view(),
-            Release::Current(machine) => machine.outbox_view(),
-        }
+        either!(self.outbox_view())
     }
 
     fn outbox_names() -> Vec<&'static str> {
@@ -67,65 +71,27 @@ impl<Previous: StateMachine, Current: StateMachine> StateMachine for Release<Pre
     }
 
     fn named_outbox(&self, name: &str) -> Option<FeedView<'_>> {
-        match self {
-            Release::Previous(machine) => machine.named_outbox(name),
-            Release::Current(machine) => machine.named_outbox(name),
-        }
+        either!(self.named_outbox(name))
     }
 
     fn acknowledge_outbox(&mut self, name: &str, number: u64) {
-        match self {
-            Release::Previous(machine) => machine.acknowledge_outbox(name, number),
-            Release::Current(machine) => machine.acknowledge_outbox(name, number),
-        }
-    }
-
-    fn is_retryable(output: &Self::Output) -> bool {
-        Current::is_retryable(output)
+        either!(self.acknowledge_outbox(name, number))
     }
 
     fn raise_counters(&mut self, floor: u64) {
-        match self {
-            Release::Previous(machine) => machine.raise_counters(floor),
-            Release::Current(machine) => machine.raise_counters(floor),
-        }
+        either!(self.raise_counters(floor))
     }
 
     fn next_deadline(&self) -> Option<ClusterTime> {
-        match self {
-            Release::Previous(machine) => machine.next_deadline(),
-            Release::Current(machine) => machine.next_deadline(),
-        }
+        either!(self.next_deadline())
     }
 
     fn fire(&mut self, at: Position) {
-        match self {
-            Release::Previous(machine) => machine.fire(at),
-            Release::Current(machine) => machine.fire(at),
-        }
+        either!(self.fire(at))
     }
 
     fn version(&self) -> u32 {
-        match self {
-            Release::Previous(machine) => machine.version(),
-            Release::Current(machine) => machine.version(),
-        }
-    }
-
-    fn since(command: &Current::Command) -> u32 {
-        Current::since(command)
-    }
-
-    fn erased_outputs(command: &Self::Command) -> Option<impl Fn(&Self::Output) -> bool> {
-        Current::erased_outputs(command)
-    }
-
-    fn encode_command(command: &Current::Command) -> Result<Bytes, StateMachineError> {
-        Current::encode_command(command)
-    }
-
-    fn decode_command(bytes: &Bytes) -> Result<Current::Command, StateMachineError> {
-        Current::decode_command(bytes)
+        either!(self.version())
     }
 
     fn snapshot(&self) -> Option<SnapshotView> {
@@ -138,10 +104,15 @@ impl<Previous: StateMachine, Current: StateMachine> StateMachine for Release<Pre
     }
 
     fn restore(&mut self, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
-        match self {
-            Release::Previous(machine) => machine.restore(reader),
-            Release::Current(machine) => machine.restore(reader),
-        }
+        either!(self.restore(reader))
+    }
+
+    fn restore_first_layout(&mut self, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        either!(self.restore_first_layout(reader))
+    }
+
+    fn start_from_backup(&mut self) {
+        either!(self.start_from_backup())
     }
 
     /// Accepts a snapshot of either release, because a check may demand that a snapshot has all fields of its
@@ -154,10 +125,7 @@ impl<Previous: StateMachine, Current: StateMachine> StateMachine for Release<Pre
     }
 
     fn digest(&self) -> Option<Digest> {
-        match self {
-            Release::Previous(machine) => machine.digest(),
-            Release::Current(machine) => machine.digest(),
-        }
+        either!(self.digest())
     }
 }
 

@@ -193,7 +193,7 @@ impl<W: ShardedWorkload> Cluster<'_, W> {
         self.world.monitor.note(if seen.is_some() { coverage::READS } else { coverage::READS_FAILED });
         seen.map_or(Outcome::Failed, |seen| {
             self.world.histories.report(self.world.histories.read(shard, needed, query, &seen));
-            Outcome::Read(seen.1)
+            Outcome::Read(seen.2)
         })
     }
 }

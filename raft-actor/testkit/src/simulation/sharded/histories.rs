@@ -25,7 +25,7 @@ use crate::{
     },
 };
 use raft_actor::{
-    Batch, BatchStateMachine, Digest, Position, Queries, ShardId, StateMachineError,
+    Batch, BatchStateMachine, ClusterTime, Digest, Position, Queries, ShardId, StateMachineError,
     state_machine::{BatchEntry, BatchSource, RecordChange},
 };
 
@@ -288,15 +288,15 @@ impl<W: ShardedWorkload> Histories<W> {
         shard: ShardId,
         needed: usize,
         query: &W::Query,
-        (seen, answer): &(usize, W::Answer),
+        (seen, now, answer): &(usize, ClusterTime, W::Answer),
     ) -> Result<(), Violation> {
         let history: &History<W> = &self.of(shard);
         ensure((needed..=history.entries.len()).contains(seen), LINEARIZABLE, || {
             format!("{query:?} has seen {seen} entries of shard {shard}, but {needed} were already committed")
         })?;
         let expected: W::Answer = match *seen == history.entries.len() {
-            true => history.reference.answer(query.clone()),
-            false => self.replay(&history.entries[..*seen])?.answer(query.clone()),
+            true => history.reference.answer_at(*now, query.clone()),
+            false => self.replay(&history.entries[..*seen])?.answer_at(*now, query.clone()),
         };
         ensure(*answer == expected, LINEARIZABLE, || {
             format!(

@@ -175,6 +175,11 @@ impl<W: ShardedWorkload, S: Sharded> BatchStateMachine for Observed<W, S> {
         command.as_ref().map_or(1, S::since)
     }
 
+    fn erased_outputs((_, command): &Self::Command) -> Option<impl Fn(&Self::Output) -> bool> {
+        let is_erased = S::erased_outputs(command.as_ref()?)?;
+        Some(move |output: &Self::Output| output.as_ref().is_ok_and(&is_erased))
+    }
+
     /// The tag comes last, because the first bytes of a command identify its encoding.
     fn encode_command((tag, command): &Self::Command) -> Result<Bytes, StateMachineError> {
         let encoded: Bytes = command.as_ref().map(S::encode_command).transpose()?.unwrap_or_default();
@@ -232,13 +237,17 @@ impl<W: ShardedWorkload, S: Sharded> BatchStateMachine for Observed<W, S> {
     }
 }
 
-/// An answer also contains the number of entries that the read has seen.
+/// An answer also contains the number of entries that the read has seen, and its time.
 impl<W: ShardedWorkload, S: Sharded> Queries for Observed<W, S> {
     type Query = S::Query;
-    type Answer = (usize, S::Answer);
+    type Answer = (usize, ClusterTime, S::Answer);
 
-    fn answer(&self, query: S::Query) -> (usize, S::Answer) {
-        (self.entries, self.machine.answer(query))
+    fn answer(&self, query: S::Query) -> Self::Answer {
+        self.answer_at(ClusterTime(0), query)
+    }
+
+    fn answer_at(&self, now: ClusterTime, query: S::Query) -> Self::Answer {
+        (self.entries, now, self.machine.answer_at(now, query))
     }
 }
 

@@ -15,8 +15,8 @@ use crate::{
     simulation::{Command, ENCODABLE, Output, engine::Setup},
 };
 use raft_actor::{
-    BatchStateMachine, ClusterId, Consistency, Groups, ReadError, ShardId, Sharded, ShardedNode, StartError,
-    WriteError,
+    BatchStateMachine, ClusterId, ClusterTime, Consistency, Groups, ReadError, ShardId, Sharded, ShardedNode,
+    StartError, WriteError,
     runtime::{SharedRuntime, sleep},
     sessions::{SessionCommand, SessionOutput},
     shards::{MapChange, MapError, ShardMap, ShardedBackup, ShardedNodeBuilder},
@@ -24,8 +24,8 @@ use raft_actor::{
 
 pub(super) type Write<W> = SessionCommand<Tagged<Command<W>>>;
 pub(super) type Written<W> = Result<SessionOutput<TaggedOutput<Output<W>>>, WriteError>;
-/// The number of entries that a read has seen, and its answer.
-pub(super) type Seen<W> = (usize, <W as crate::Workload>::Answer);
+/// The number of entries that a read has seen, its time, and its answer.
+pub(super) type Seen<W> = (usize, ClusterTime, <W as crate::Workload>::Answer);
 
 /// The settings that all nodes of a cluster share.
 #[derive(Clone)]
@@ -83,8 +83,8 @@ impl<W: ShardedWorkload, S: Sharded> Server<W> for ShardedNode<Observed<W, S>> {
     async fn read(&self, shard: ShardId, level: Consistency, query: W::Query) -> Result<Seen<W>, ReadError> {
         let query: S::Query = convert_query::<W::Current, S>(&query)
             .map_err(|error| ReadError::Rejected { reason: error.to_string() })?;
-        let (seen, answer): (usize, S::Answer) = self.query_in(shard, level, query).await?;
-        Ok((seen, readable::<W, _>(convert_answer::<W, S>(&answer)).ok_or(ReadError::TimedOut)?))
+        let (seen, now, answer) = self.query_in(shard, level, query).await?;
+        Ok((seen, now, readable::<W, _>(convert_answer::<W, S>(&answer)).ok_or(ReadError::TimedOut)?))
     }
 
     async fn map(&self) -> Result<ShardMap, ReadError> {

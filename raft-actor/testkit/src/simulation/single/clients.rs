@@ -149,9 +149,8 @@ impl<W: Workload> SimulatedClient<W> {
             Operation::Read(query) => self.read(query.clone()).await,
             Operation::Write(command) => match (&mut self.producer, self.session.clone()) {
                 (Some(producer), _) => {
-                    let (sequence, output) = producer.write(command.clone()).await;
-                    let position = Position::InSession(Some((NAMED, sequence)));
-                    Some((output.map_or(Outcome::Failed, Outcome::Written), position))
+                    let (sequence, outcome) = producer.write(command.clone()).await;
+                    Some((outcome, Position::InSession(Some((NAMED, sequence)))))
                 }
                 (None, Some(session)) => self.write_in_session(&session, command.clone()).await,
                 (None, None) => self.write(command.clone()).await,
@@ -217,6 +216,7 @@ impl<W: Workload> SimulatedClient<W> {
         let outcome = match if session.session() == id { result } else { Err(ClientError::SessionExpired) } {
             Ok(output) => Outcome::Written(output),
             Err(ClientError::Unknown | ClientError::Forgotten) => Outcome::Unknown,
+            Err(ClientError::AnswerGone) if self.run.has_erased_outputs() => Outcome::Unknown,
             Err(ClientError::SessionExpired) => {
                 let what = format!("session {id} has expired, but nothing has ended it");
                 self.run.monitor.fail(EXACTLY_ONCE, what);
@@ -255,4 +255,4 @@ impl<W: Workload> SimulatedClient<W> {
     }
 }
 
-type OutcomeOf<W> = Outcome<Output<W>, <W as Workload>::Answer>;
+pub(super) type OutcomeOf<W> = Outcome<Output<W>, <W as Workload>::Answer>;

@@ -57,11 +57,9 @@ impl<M: StateMachine> WithDeadline<M> {
     }
 }
 
+#[allow(deprecated, reason = "old releases need these members")]
 impl<M: StateMachine> StateMachine for WithDeadline<M> {
-    type Command = M::Command;
-    type Output = M::Output;
-
-    const ENCODING: raft_actor::Encoding = M::ENCODING;
+    crate::forward::forward_commands!(M);
 
     fn apply(&mut self, at: Position, command: M::Command) -> M::Output {
         let NodeContext { monitor, node, .. } = &self.context;
@@ -106,18 +104,6 @@ impl<M: StateMachine> StateMachine for WithDeadline<M> {
 
     fn version(&self) -> u32 {
         self.machine.version()
-    }
-
-    fn since(command: &M::Command) -> u32 {
-        M::since(command)
-    }
-
-    fn encode_command(command: &M::Command) -> Result<Bytes, StateMachineError> {
-        M::encode_command(command)
-    }
-
-    fn decode_command(bytes: &Bytes) -> Result<M::Command, StateMachineError> {
-        M::decode_command(bytes)
     }
 
     /// Writes the deadline, followed by the state machine. The index 0 means that no deadline is pending.

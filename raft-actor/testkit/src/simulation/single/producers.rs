@@ -4,8 +4,13 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tokio::sync::oneshot;
 
-use super::{clients::connections, run::Run};
-use crate::simulation::{Chance, Command, EXACTLY_ONCE, Output, Workload, coverage, engine::ANSWER_TIMEOUT};
+use super::{
+    clients::{OutcomeOf, connections},
+    run::Run,
+};
+use crate::simulation::{
+    Chance, Command, EXACTLY_ONCE, Outcome, Output, Workload, coverage, engine::ANSWER_TIMEOUT,
+};
 use raft_actor::{
     client::{Client, ClientConfig, Producer},
     error::ClientError,
@@ -44,35 +49,35 @@ impl<W: Workload> SimulatedProducer<W> {
         }
     }
 
-    /// Writes a command, and repeats it until the outcome is known. Returns its sequence number, and its
-    /// output. If the cluster has rejected the command for good, the output is `None`.
-    pub(super) async fn write(&mut self, command: Command<W>) -> (u64, Option<Output<W>>) {
+    /// Writes a command, and repeats it until the cluster responds. Returns its sequence number, and its
+    /// outcome, which is `Unknown` only if a command has erased the output.
+    pub(super) async fn write(&mut self, command: Command<W>) -> (u64, OutcomeOf<W>) {
         self.sequence += 1 + self.chance.below(3);
         self.rows.insert(self.sequence, (command, None));
         loop {
             let first = if self.process.is_some() { self.sequence } else { 0 };
             let process = self.process().await;
-            if let Ok(output) = self.write_rows(process, first).await
+            if let Ok(outcome) = self.write_rows(process, first).await
                 && !self.chance.once_in(4)
             {
-                if output.is_none() || self.chance.once_in(4) {
+                if matches!(outcome, Outcome::Failed) || self.chance.once_in(4) {
                     self.rows.clear();
                 }
-                return (self.sequence, output);
+                return (self.sequence, outcome);
             }
             self.process = None;
             self.run.monitor.note(coverage::PRODUCER_CRASHES);
         }
     }
 
-    /// Writes all rows from this number on, and returns the output of the last one. Fails if the process
+    /// Writes all rows from this number on, and returns the outcome of the last one. Fails if the process
     /// crashes.
     async fn write_rows(
         &mut self,
         process: Producer<W::Machine>,
         first: u64,
-    ) -> Result<Option<Output<W>>, Crashed> {
-        let mut last = None;
+    ) -> Result<OutcomeOf<W>, Crashed> {
+        let mut last = Outcome::Failed;
         let rows: Vec<_> =
             self.rows.range(first..).map(|(id, (command, _))| (*id, command.clone())).collect();
         for (sequence, command) in rows {
@@ -80,8 +85,12 @@ impl<W: Workload> SimulatedProducer<W> {
             let lifetime = if self.chance.once_in(8) { self.chance.millis(0, 500) } else { ANSWER_TIMEOUT };
             let result = self.write_row(process.clone(), sequence, command, lifetime).await;
             last = match result.ok_or(Crashed)? {
-                Ok(output) => Some(output),
-                Err(ClientError::Refused(_)) => None,
+                Ok(output) => Outcome::Written(output),
+                Err(ClientError::Refused(_)) => Outcome::Failed,
+                Err(ClientError::AnswerGone) if self.run.has_erased_outputs() => {
+                    last = Outcome::Unknown;
+                    continue;
+                }
                 Err(error @ (ClientError::AnswerGone | ClientError::Forgotten)) => {
                     let what = format!("the output of write {sequence} is gone: {error}");
                     self.run.monitor.fail(EXACTLY_ONCE, what);
@@ -89,7 +98,7 @@ impl<W: Workload> SimulatedProducer<W> {
                 }
                 Err(_) => return Err(Crashed),
             };
-            self.has_written |= last.is_some();
+            self.has_written |= matches!(last, Outcome::Written(_));
             let output = format!("{last:?}");
             let earlier =
                 self.rows.get_mut(&sequence).and_then(|(_, earlier)| earlier.replace(output.clone()));

@@ -29,9 +29,11 @@ use crate::{
     simulator::SimRuntime,
 };
 use raft_actor::{
+    entry::Payload,
     error::StartError,
     node::{AnyNode, Node, ShutdownOutcome},
     runtime::{Affinity, timeout},
+    sessions::SessionCommand,
     state_machine::{BatchStateMachine, StateMachine},
     status::Status,
     transport::Inbox,
@@ -196,6 +198,18 @@ impl<W: Workload> Run<W> {
             change_pending_until: AtomicU64::new(0),
             is_ending: AtomicBool::new(false),
             clients: AtomicU64::new(0),
+        })
+    }
+
+    /// Returns whether a committed command erases outputs. Otherwise, every retry must get its output.
+    pub(super) fn has_erased_outputs(&self) -> bool {
+        self.monitor.committed_entries().iter().any(|entry| {
+            let Payload::Command(bytes) = &entry.payload else { return false };
+            matches!(
+                MonitoredStateMachine::<W>::decode_command(bytes),
+                Ok(SessionCommand::WithoutSession(command) | SessionCommand::InSession { command, .. })
+                    if <W::Machine as StateMachine>::erased_outputs(&command).is_some()
+            )
         })
     }
 

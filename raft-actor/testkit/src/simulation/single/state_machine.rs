@@ -197,6 +197,10 @@ impl<W: Workload> BatchSource<Sessions<DurableMachine<WithDeadline<W::Machine>>>
         self.batch.reply(output);
     }
 
+    fn encoded_command(&self) -> &[u8] {
+        self.batch.encoded_command()
+    }
+
     fn records(&mut self) -> Vec<RecordChange> {
         let applied = postcard::to_allocvec(&self.applied.0).unwrap_or_default();
         self.batch.records().chain([(APPLIED.to_vec(), Some(applied))]).collect()
