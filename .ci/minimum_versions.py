@@ -26,8 +26,12 @@ for package in packages:
 for name, entry in workspace["dependencies"].items():
     entry = {"version": entry} if isinstance(entry, str) else entry
     versions = locked.get(entry.get("package", name), set())
+    if "path" in entry:
+        exact = f"={workspace['package']['version']}"
+        if entry.get("version") != exact:
+            errors.append(f"Cargo.toml must require {name} {exact}, because our crates share hidden items")
     # This also refuses `~`, `=` and `<`, which would keep users from newer versions.
-    if versions != {entry.get("version")}:
+    elif versions != {entry.get("version")}:
         tested = ", ".join(sorted(versions)) or "no version of it"
         errors.append(f"Cargo.toml requires {name} {entry.get('version')}, but Cargo.lock uses {tested}")
 
