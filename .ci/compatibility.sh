@@ -79,11 +79,14 @@ need_releases() {
     done
 }
 
-# Prints the public names in the root of each library in a directory. cargo-semver-checks does not notice
-# that the re-export of another crate's item is gone.
+# list_root_names DIRECTORY [visible]: prints the public names in the root of each library, or only those that
+# are not hidden. cargo-semver-checks does not notice that the re-export of another crate's item is gone.
 list_root_names() {
-    jq --raw-output '.index as $items | $items[.root | tostring] | .name as $library | .inner.module.items[]
-        | $items[tostring] | select(.visibility == "public") | "\($library)::\(.inner.use.name // .name)"
+    jq --raw-output --arg only "${2-}" '
+        .index as $items | $items[.root | tostring] | .name as $library | .inner.module.items[]
+        | $items[tostring] | select(.visibility == "public")
+        | select($only != "visible" or (.attrs | tostring | contains("doc(hidden)") | not))
+        | "\($library)::\(.inner.use.name // .name)"
         ' "$1"/raft*.json
 }
 
@@ -104,7 +107,7 @@ compare_with() {
     cached "$api" describe_release "$1"
     collect_api "$api" "$old"
     [ "$(ls "$old" | wc -l)" -eq "${released_library_count[$1]}" ] || fail "the API of $1 lacks a library"
-    { list_features "$api/source/Cargo.toml"; list_root_names "$old"; } >"$old/offered"
+    { list_features "$api/source/Cargo.toml"; list_root_names "$old" visible; } >"$old/offered"
     ! grep -vxFf "$scratch/api/offered" "$old/offered" || broken=" the features or names above"
     for file in "$old"/*.json; do
         echo "    ${file##*/} of $1"

@@ -412,10 +412,7 @@ pub enum TraceError {
 }
 
 /// Returns the message of a panic.
-///
-/// This function is public only for the other crates of the framework.
-#[doc(hidden)]
-pub fn panic_message(panic: &(dyn Any + Send)) -> &str {
+pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let text: Option<&str> = panic.downcast_ref::<&str>().copied();
     text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message")
 }

@@ -48,13 +48,13 @@ pub(crate) mod shutdown;
 // For applications.
 pub mod client;
 pub mod groups;
-#[doc(hidden)]
-pub mod offline;
 pub mod sessions;
 pub mod shards;
 
+// For our other crates.
 #[doc(hidden)]
 pub mod internal;
+mod offline;
 
 // For old releases.
 mod compat;

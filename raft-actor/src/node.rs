@@ -14,7 +14,7 @@ use async_trait::async_trait;
 use tokio::sync::oneshot;
 
 pub(crate) use self::survey::Responses;
-pub use self::survey::{ReplicaContents, StoredReplica, Survey};
+pub use self::survey::Survey;
 pub(crate) use crate::{
     actors::messages::{Impairment, ImpairmentWatch, downcast},
     core::counter_floor,
@@ -50,8 +50,7 @@ mod any;
 mod builder;
 mod database;
 mod feed;
-#[doc(hidden)]
-pub mod joining;
+pub(crate) mod joining;
 mod keys;
 mod launch;
 mod leading;
@@ -64,7 +63,7 @@ mod retry;
 pub(crate) mod running_groups;
 mod scrub;
 mod startup;
-mod survey;
+pub(crate) mod survey;
 
 pub use crate::actors::messages::Consistency;
 pub use any::AnyNode;

@@ -24,7 +24,6 @@ pub use crate::{
         SKIPPED,
         saved::{SavedKey, SavedSession, saved_keys, saved_sessions, session_table, with_keys},
     },
-    state_machine::event_key,
     state_machine::message_pack::{
         Fault,
         edited::{
@@ -32,6 +31,7 @@ pub use crate::{
         },
         tokens::{I128, SOME_NULL, Token, Tokens, U128},
     },
+    state_machine::named_outbox::event_key,
 };
 
 /// The maximum number of shards.

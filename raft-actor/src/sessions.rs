@@ -79,8 +79,7 @@ mod new_commands;
 pub(crate) mod table;
 
 use built_in::BuiltIn;
-#[doc(hidden)]
-pub use keys::KeyedRequest;
+pub(crate) use keys::KeyedRequest;
 use new_commands::NewCommands;
 use table::Admission;
 pub use table::SessionTable;

@@ -11,51 +11,42 @@ use crate::{
     types::{ClusterTime, LogId},
 };
 
-mod allowance;
+pub(crate) mod allowance;
 mod batch;
-mod blame;
+pub(crate) mod blame;
 mod budget;
-mod database;
-mod digest;
+pub(crate) mod database;
+pub(crate) mod digest;
 mod encoding;
 mod feed;
 mod guard;
 mod machine_type;
 pub(crate) mod message_pack;
-mod named_outbox;
-mod records;
+pub(crate) mod named_outbox;
+pub(crate) mod records;
 mod serde_machine;
 
-#[doc(hidden)]
-pub use allowance::Allowance;
+pub(crate) use allowance::Allowance;
 pub(crate) use batch::outbox_of;
 pub use batch::{Batch, BatchEntry, BatchSource, BatchStateMachine};
-#[doc(hidden)]
-pub use blame::outside_command;
-pub(crate) use blame::take_failed_outside;
+pub(crate) use blame::{outside_command, take_failed_outside};
 pub(crate) use budget::with_budget;
 #[doc(hidden)]
-pub use database::{DatabaseFailure, DatabaseMonitor, DatabaseWork, SharedMonitor};
+pub use database::SharedMonitor;
+pub(crate) use database::{DatabaseFailure, DatabaseMonitor, DatabaseWork};
 pub use digest::Digest;
-pub(crate) use digest::executable_id;
-#[doc(hidden)]
-pub use digest::{build_of, request_fingerprint, request_hash};
+pub(crate) use digest::{build_of, executable_id};
 pub use encoding::{Encoding, check_command};
 pub(crate) use encoding::{check_decodable, encode, encode_or_explain, explain_decoding, explain_encoding};
 pub(crate) use feed::Page;
 pub use feed::{Feed, FeedView, Outbox, OutboxFull};
 pub(crate) use guard::{discard, guarded, reason_of};
 pub(crate) use machine_type::{CheckSnapshot, MachineType};
-#[doc(hidden)]
-pub use message_pack::command_text;
-pub(crate) use message_pack::fingerprint;
+pub(crate) use message_pack::{command_text, fingerprint};
 pub use named_outbox::NamedOutbox;
-#[doc(hidden)]
-pub use named_outbox::{event_key, outbox_name};
-#[doc(hidden)]
-pub use records::position_in;
-pub(crate) use records::position_record;
+pub(crate) use named_outbox::event_key;
 pub use records::{RecordChange, Records};
+pub(crate) use records::{position_in, position_record};
 #[doc(hidden)]
 pub use serde_machine::Codec;
 pub use serde_machine::SerdeMachine;

@@ -7,15 +7,15 @@
 mod batch;
 mod budget;
 mod call;
-mod check;
-mod format;
+pub(crate) mod check;
+pub(crate) mod format;
 mod json_fields;
-mod key;
+pub(crate) mod key;
 mod route;
 mod session;
 mod shard_write;
 mod shards;
-mod whole_floats;
+pub(crate) mod whole_floats;
 
 use std::{borrow::Cow, mem, sync::Arc};
 
@@ -41,15 +41,11 @@ use serde::Serialize;
 use self::{
     budget::Budget,
     call::{Call, Operation, Replied, Reply, operation},
+    check::CommandCheck,
     format::Format,
+    key::{KeyHeader, submit_keyed, submit_keyed_to_shard},
     route::{AllowsBatches, FindsLeader, Routes, handler},
     session::{LimitsMax, header},
-};
-#[doc(hidden)]
-pub use self::{
-    check::CommandCheck,
-    format::from_json_within,
-    key::{KeyHeader, content_hash, fingerprint, submit_keyed, submit_keyed_to_shard},
     whole_floats::WholeFloats,
 };
 pub use self::{
@@ -58,8 +54,6 @@ pub use self::{
     shard_write::{ShardHeader, submit_sharded},
     shards::ShardApi,
 };
-#[doc(hidden)]
-pub use crate::common::body_hash::BodyHash;
 pub use crate::common::failure::Failure;
 use crate::{Endpoint, RequestGuard, compat, nodes::Nodes};
 

@@ -30,6 +30,8 @@ mod auth;
 mod backups;
 mod common;
 mod compat;
+#[doc(hidden)]
+pub mod internal;
 mod nodes;
 mod peer;
 mod server;
@@ -48,8 +50,6 @@ pub use peer::{
     requests,
     transport::{self, HttpTransport},
 };
-#[doc(hidden)]
-pub use server::{Embedded, OtherServer};
 pub use server::{
     connections,
     guard::{self, RequestGuard},

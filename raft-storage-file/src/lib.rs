@@ -21,6 +21,8 @@ pub mod disk;
 mod encoding;
 mod error;
 mod identity;
+#[doc(hidden)]
+pub mod internal;
 pub mod layout;
 mod log;
 mod removal;
@@ -41,9 +43,4 @@ pub use shared::storage::SharedGroupStorage;
 pub use snapshots::FileSnapshots;
 #[cfg(feature = "testkit")]
 pub use testing::{simulated_disk, simulation};
-#[cfg(feature = "tool")]
-#[doc(hidden)]
-pub use tools::database::check_database;
-#[doc(hidden)]
-pub use tools::stopped::{StoppedGroup, open_stopped};
 pub use tools::{convert, inspect, repair, survivor};

@@ -28,6 +28,7 @@ const NEW_WITNESS: &str = "the cluster has no witness with this id; use `raftctl
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
+#[allow(missing_docs, reason = "the type is no part of the stable API")]
 pub enum Admission {
     Member,
     NotYet(String),

@@ -37,7 +37,7 @@ pub struct Survey {
 }
 
 /// A replica whose data a node wants to drop. This type is public only for `raft-storage-file`.
-#[doc(hidden)]
+#[allow(missing_docs, reason = "the type is no part of the stable API")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StoredReplica {
@@ -47,13 +47,13 @@ pub struct StoredReplica {
 }
 
 impl StoredReplica {
+    /// Describes a replica.
     pub fn new(group: GroupId, incarnation: u64, contents: ReplicaContents) -> StoredReplica {
         StoredReplica { group, incarnation, contents }
     }
 }
 
 /// This type is public only for `raft-storage-file`.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReplicaContents {

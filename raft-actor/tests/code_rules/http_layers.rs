@@ -13,6 +13,7 @@ const SERVER: Layers = &[
     &["peer"],
     &["server"],
     &["api", "settings"],
+    &["internal"],
     &["lib"],
 ];
 

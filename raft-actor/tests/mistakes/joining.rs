@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use raft_actor::{
     GroupId, NodeId,
-    node::joining::{Admission, admit},
+    internal::joining::{Admission, admit},
 };
 
 use super::{

@@ -12,11 +12,9 @@ use async_trait::async_trait;
 use raft_actor::{
     Config, Consistency, GroupId, Groups, Node, NodeId, Position, Queries, ShardId, Sharded, ShardedNode,
     SnapshotView, StateMachine, StateMachineError,
+    internal::joining::{Admission, admit, ask_to_join},
     message::Envelope,
-    node::{
-        AnyNode,
-        joining::{Admission, admit, ask_to_join},
-    },
+    node::AnyNode,
     runtime::{Affinity, Runtime, sleep},
     shards::shard_of,
     status::Evidence,

@@ -10,9 +10,10 @@ use raft_actor::{
     BatchStateMachine, Config, NamedOutbox, Node, Outbox, Position, Sessions, StateMachine,
     StateMachineError,
     error::SessionError,
+    internal::{KeyedRequest, request_fingerprint, request_hash},
     outbox,
-    sessions::{KeyedRequest, SessionOutput},
-    state_machine::{Batch, BatchEntry, BatchSource, RecordChange, request_fingerprint, request_hash},
+    sessions::SessionOutput,
+    state_machine::{Batch, BatchEntry, BatchSource, RecordChange},
 };
 use raft_actor_testkit::Cluster;
 use serde::{Serialize, Serializer};
@@ -90,7 +91,7 @@ fn an_erasure_removes_all_expired_keys() {
         futures_util::future::join_all((1..=250).map(|key| write(node, key, 0))).await;
         cluster.sleep(Duration::from_secs(6)).await;
         assert_eq!(write(node, 251, ERASE).await, Ok(251));
-        assert_eq!(node.read(|it| raft_actor::offline::saved_keys(it.table()).len()).await, Ok(1));
+        assert_eq!(node.read(|it| raft_actor::internal::offline::saved_keys(it.table()).len()).await, Ok(1));
         cluster.shutdown().await;
     });
 }

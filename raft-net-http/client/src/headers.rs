@@ -10,7 +10,7 @@ use raft_actor::{
     types::{ClusterId, GroupId, ShardId},
 };
 use raft_actor_protocol::{
-    batch::ItemHead,
+    internal::batch::ItemHead,
     requests::{
         CLUSTER_HEADER, CONSISTENCY_HEADER, GROUP_HEADER, LOWEST_AWAITED_HEADER, SEQUENCE_HEADER,
         SESSION_HEADER, SHARD_HEADER,

@@ -45,7 +45,12 @@ use raft_actor::{
     state_machine::StateMachineError,
     types::{ClusterId, GroupId, ShardId},
 };
-use raft_actor_protocol::batch::{QUERIES_MAX, WRITES_MAX};
+use raft_actor_protocol::internal::batch::{QUERIES_MAX, WRITES_MAX};
+#[cfg(feature = "tls")]
+use raft_actor_protocol::{
+    certificates::CredentialError,
+    internal::{ClientCertificates, at},
+};
 use serde::{Serialize, de::DeserializeOwned};
 
 use self::{
@@ -55,8 +60,6 @@ use self::{
     connection::RemoteConnection,
     leader::LeaderSearch,
 };
-#[cfg(feature = "tls")]
-use crate::certificates::{ClientCertificates, CredentialError, at};
 use crate::{
     Outcome,
     endpoints::{endpoints, url},

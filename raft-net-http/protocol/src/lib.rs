@@ -11,8 +11,7 @@
 //! * [`certificates`] describes the certificates of nodes and clients, and [`tokens`] the tokens of clients.
 
 mod auth;
-#[doc(hidden)]
-pub mod batch;
+mod batch;
 pub mod changes;
 pub mod cluster;
 mod compat;
@@ -20,6 +19,8 @@ mod describe;
 pub mod error;
 pub mod events;
 pub mod groups;
+#[doc(hidden)]
+pub mod internal;
 mod outboxes;
 mod outcome;
 mod parse;
@@ -41,8 +42,6 @@ pub use describe::{
 pub use error::ApiError;
 pub use outboxes::{OutboxBacklog, WaitingEvent};
 pub use outcome::Outcome;
-#[doc(hidden)]
-pub use parse::text::decode_text;
 pub use parse::{
     ParseError,
     address::Address,

@@ -12,7 +12,7 @@ use std::{process::ExitCode, sync::Arc};
 use actix_web::web;
 use axum::{Extension, Router, extract::DefaultBodyLimit};
 use raft_actor::{BatchStateMachine, Sharded};
-use raft_net_http::guard::BodyBytesMax;
+use raft_net_http::internal::BodyBytesMax;
 use tokio::runtime::Handle;
 
 use crate::{server_parts::Routes, service::Service, sharded::ShardedService};

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fmt, io::Read, path::Path};
 use raft_actor::{
     BatchStateMachine, ClusterTime, Encoding, LogId, Position, SerdeMachine, ShardId, Sharded, SnapshotView,
     StateMachine, StateMachineError,
-    offline::{
+    internal::offline::{
         EventKey, Origin, Recode, SHARDS_MAX, SKIPPED, ShardHead, event_key, outboxes, recode, saved_keys,
         saved_sessions, session_table, unused_index, waiting_events, with_keys,
     },

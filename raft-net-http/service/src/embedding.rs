@@ -4,7 +4,7 @@ use std::{fmt::Display, process::ExitCode};
 
 use actix_web::web;
 use raft_actor::{BatchStateMachine, Sharded, runtime::BoxFuture};
-use raft_net_http::OtherServer;
+use raft_net_http::internal::OtherServer;
 
 use crate::{service::Service, sharded::ShardedService};
 

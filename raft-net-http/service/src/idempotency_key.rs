@@ -6,14 +6,15 @@ use std::{
 };
 
 use actix_web::{FromRequest, HttpMessage, HttpRequest, dev::Payload};
-use raft_actor::{BatchStateMachine, sessions::KeyedRequest};
+use raft_actor::{BatchStateMachine, internal::KeyedRequest};
 use raft_actor_client::{
     ApiError,
     error::{Done, ErrorKind},
 };
 use raft_net_http::{
     Endpoint,
-    api::{BodyHash, Failure, KeyHeader, content_hash, fingerprint},
+    api::Failure,
+    internal::{BodyHash, KeyHeader, content_hash, fingerprint},
 };
 use serde::Serialize;
 

@@ -13,9 +13,11 @@ use std::{
 
 use raft_actor::{
     Encoding,
-    internal::ProblemKind,
-    offline::{Fault, difference},
-    state_machine::{Codec, build_of},
+    internal::{
+        ProblemKind, build_of,
+        offline::{Fault, difference},
+    },
+    state_machine::Codec,
 };
 use raft_net_http::Endpoint;
 use raft_storage_file::{

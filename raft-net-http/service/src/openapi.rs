@@ -9,7 +9,7 @@ use std::sync::Arc;
 use actix_web::{HttpResponse, web};
 use raft_actor::{BatchStateMachine, Encoding, Queries, Sharded};
 use raft_actor_client::requests::JSON;
-use raft_net_http::api::WholeFloats;
+use raft_net_http::internal::WholeFloats;
 use schemars::JsonSchema;
 
 use self::schemas::{Describe, Schemas};

@@ -10,7 +10,7 @@ use std::{
 use actix_web::{FromRequest, HttpRequest, dev::Payload, error::ErrorInternalServerError, web};
 use raft_actor::{BatchStateMachine, Sharded};
 use raft_actor_admin::Admin;
-use raft_net_http::{Embedded, ShardApi};
+use raft_net_http::{ShardApi, internal::Embedded};
 
 use crate::{
     error::Error,

@@ -21,7 +21,10 @@ use raft_actor::{
 };
 use raft_actor_admin::Admin;
 use raft_net_http::{
-    Embedded, Endpoint, OtherServer, Settings, api::CommandCheck, guard::PublicPaths, run, run::Served,
+    Endpoint, Settings,
+    internal::{CommandCheck, Embedded, OtherServer, PublicPaths},
+    run,
+    run::Served,
 };
 
 pub(crate) type Routes = Arc<dyn Fn(&mut web::ServiceConfig) + Send + Sync>;

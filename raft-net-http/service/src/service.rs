@@ -8,10 +8,7 @@ use raft_actor::{
 };
 use raft_actor_admin::{Admin, prometheus_client::registry::Registry};
 use raft_actor_client::error::Done;
-use raft_net_http::{
-    Api, Endpoint, Settings,
-    api::{submit_in, submit_keyed},
-};
+use raft_net_http::{Api, Endpoint, Settings, api::submit_in, internal::submit_keyed};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{

@@ -8,7 +8,10 @@ use std::{
 use actix_web::{FromRequest, HttpRequest, dev::Payload, http::header::HeaderMap};
 use raft_actor::internal::ProblemKind;
 use raft_actor_client::{ApiError, error::ErrorKind, requests::IDEMPOTENCY_KEY_HEADER};
-use raft_net_http::api::{SessionHeaders, ShardHeader, content_hash};
+use raft_net_http::{
+    api::{SessionHeaders, ShardHeader},
+    internal::content_hash,
+};
 use serde::Serialize;
 
 use crate::{

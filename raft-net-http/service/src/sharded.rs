@@ -10,10 +10,7 @@ use raft_actor::{
 };
 use raft_actor_admin::{Admin, prometheus_client::registry::Registry};
 use raft_actor_client::error::Done;
-use raft_net_http::{
-    Endpoint, Settings, ShardApi,
-    api::{submit_keyed_to_shard, submit_sharded},
-};
+use raft_net_http::{Endpoint, Settings, ShardApi, api::submit_sharded, internal::submit_keyed_to_shard};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{

@@ -8,7 +8,8 @@ use std::{
 
 use raft_actor::{
     GroupId, StateMachineError, TokioRuntime,
-    node::{ReplicaContents, Survey},
+    internal::ReplicaContents,
+    node::Survey,
     runtime::BoxFuture,
     storage::{GroupStorage, StorageError},
 };

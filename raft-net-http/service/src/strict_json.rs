@@ -4,7 +4,7 @@ use std::pin::Pin;
 
 use actix_web::{FromRequest, HttpRequest, dev::Payload, web::Bytes};
 use raft_actor_client::error::ErrorKind;
-use raft_net_http::api::{BodyHash, from_json_within};
+use raft_net_http::internal::{BodyHash, from_json_within};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::error::Error;

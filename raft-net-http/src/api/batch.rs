@@ -12,14 +12,14 @@ use futures_util::{
     FutureExt, Stream, StreamExt,
     stream::{self, FuturesUnordered},
 };
-use raft_actor::state_machine::Allowance;
+use raft_actor::internal::Allowance;
 use raft_actor_protocol::{
     ApiError,
-    batch::{
+    error::ErrorKind,
+    internal::batch::{
         ItemHead, MESSAGE_PACK_BATCH, POSTCARD_BATCH, QUERIES_MAX, ResultHead, WRITES_MAX, read_frame,
         write_frame,
     },
-    error::ErrorKind,
     requests::{CONSISTENCY_HEADER, LOWEST_AWAITED_HEADER, SEQUENCE_HEADER, SESSION_HEADER, SHARD_HEADER},
 };
 use tokio::sync::mpsc;

@@ -8,10 +8,10 @@ use actix_web::{
     web::Bytes,
 };
 use futures_util::future::LocalBoxFuture;
-use raft_actor::{BatchStateMachine, Config, Consistency, NodeId, Queries, ShardId, sessions::KeyedRequest};
+use raft_actor::{BatchStateMachine, Config, Consistency, NodeId, Queries, ShardId, internal::KeyedRequest};
 use raft_actor_protocol::{
     ApiError,
-    batch::ItemHead,
+    internal::batch::ItemHead,
     parse_consistency,
     requests::{CONSISTENCY_HEADER, LEADER_HEADER, SHARD_HEADER},
 };

@@ -14,13 +14,13 @@ type Check = Arc<dyn Fn(&HttpRequest, &dyn Any) -> Result<(), Failure> + Send + 
 struct Installed<C, const OF_SERVICE: bool>(Vec<Check>, PhantomData<C>);
 
 /// The checks for the route `write`. This type is public only for `raft-service`.
-#[doc(hidden)]
 #[derive(Clone, Default)]
 pub struct CommandCheck {
     checks: Vec<Check>,
     install: Option<fn(Vec<Check>, &mut web::ServiceConfig)>,
 }
 
+#[allow(missing_docs, reason = "the type is no part of the stable API")]
 impl CommandCheck {
     pub fn add<C: 'static, const OF_SERVICE: bool>(
         &mut self,

@@ -3,9 +3,12 @@
 use actix_web::HttpRequest;
 use raft_actor::{
     BatchStateMachine, Node, Sessions, Sharded, ShardedNode, WriteError,
-    internal::Rejection::{self, Unconfirmed, Undecodable},
-    sessions::{KeyedRequest, SessionOutput},
-    state_machine::{request_fingerprint, request_hash},
+    internal::{
+        KeyedRequest,
+        Rejection::{self, Unconfirmed, Undecodable},
+        request_fingerprint, request_hash,
+    },
+    sessions::SessionOutput,
 };
 use raft_actor_protocol::{ApiError, error::ErrorKind, requests::IDEMPOTENCY_KEY_HEADER};
 use serde::Serialize;

@@ -15,8 +15,8 @@ use futures_util::future::LocalBoxFuture;
 use raft_actor::types::{ClusterId, NodeId};
 use raft_actor_protocol::{
     ApiError,
-    batch::BATCHES_HEADER,
     error::ErrorKind,
+    internal::batch::BATCHES_HEADER,
     requests::{FORWARDS_TO_HEADER, FROM_HEADER, IS_LEADER_PATH, QUERY_PATH, WRITE_PATH},
 };
 

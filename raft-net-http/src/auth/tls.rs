@@ -18,7 +18,10 @@ use raft_actor::{
     transport::TransportError,
     types::{ClusterId, NodeId},
 };
-use raft_actor_protocol::certificates::{Certificates, CredentialError, at, node_name};
+use raft_actor_protocol::{
+    certificates::{Certificates, CredentialError, node_name},
+    internal::at,
+};
 use rustls::{
     CertificateError as Invalid, ClientConfig, ExtendedKeyPurpose, ServerConfig,
     client::verify_server_cert_signed_by_trust_anchor,

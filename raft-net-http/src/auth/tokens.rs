@@ -11,7 +11,8 @@ use std::{
 
 use actix_web::{dev::RequestHead, http::header::AUTHORIZATION};
 use raft_actor_protocol::{
-    certificates::{CallerRole, CredentialError, at},
+    certificates::{CallerRole, CredentialError},
+    internal::at,
     tokens::KnownTokens,
 };
 use rustix::io::Errno;

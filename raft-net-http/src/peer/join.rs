@@ -7,10 +7,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use raft_actor::{
-    node::{
-        AnyNode,
-        joining::{Admission, ask_to_join},
-    },
+    internal::joining::{Admission, ask_to_join},
+    node::AnyNode,
     types::NodeId,
 };
 use tokio::time::{sleep, timeout};

@@ -30,13 +30,13 @@ use crate::{
 /// What the workers of the application's server share with each other, and with the shutdown.
 ///
 /// This type is public only for `raft-service`.
-#[doc(hidden)]
 #[derive(Clone)]
 pub struct Embedded {
     listen: Listen,
     drain: Arc<Drain>,
 }
 
+#[allow(missing_docs, reason = "the type is no part of the stable API")]
 impl Embedded {
     pub fn new(listen: Listen) -> Embedded {
         Embedded { listen, drain: Arc::default() }

@@ -22,9 +22,9 @@
 //! let server = HttpServer::new(move || App::new().wrap(guard.clone()));
 //! ```
 
-mod body;
+pub(crate) mod body;
 mod origin;
-mod public;
+pub(crate) mod public;
 mod revocation;
 mod routes;
 
@@ -48,11 +48,8 @@ use actix_web::{
 };
 use raft_actor_protocol::{ApiError, CallerRole, error::ErrorKind};
 
-#[doc(hidden)]
-pub use self::body::BodyBytesMax;
-#[doc(hidden)]
-pub use self::public::PublicPaths;
 pub use self::routes::{for_everyone, for_viewers};
+pub(crate) use self::{body::BodyBytesMax, public::PublicPaths};
 use self::{
     body::{Body, Limits},
     origin::Addresses,

@@ -14,7 +14,6 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// A server that does not run yet.
 ///
 /// This type is public only for `raft-service`.
-#[doc(hidden)]
 pub struct OtherServer {
     serving: BoxFuture<'static, Result<(), String>>,
     stop: watch::Sender<bool>,

@@ -13,7 +13,7 @@ use actix_web::{
     http::{ConnectionType, Method},
 };
 use futures_util::FutureExt;
-use raft_actor::error::panic_message;
+use raft_actor::internal::panic_message;
 use raft_actor_protocol::{ApiError, error::ErrorKind};
 
 use crate::common::{failure::Failure, log_writer::PANIC_CHARS_MAX};

@@ -11,7 +11,7 @@ use actix_web::{
 };
 use futures_util::TryStreamExt;
 use raft_actor_protocol::{
-    batch::{MESSAGE_PACK_BATCH, POSTCARD_BATCH},
+    internal::batch::{MESSAGE_PACK_BATCH, POSTCARD_BATCH},
     requests::{JSON, MESSAGE_PACK, POSTCARD},
 };
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use config::{FileFormat, Format, Value, ValueKind};
-use raft_actor_protocol::{decode_text, parse_path};
+use raft_actor_protocol::{internal::decode_text, parse_path};
 
 /// Returns the values in the file, or a sentence that says why it can't be read.
 pub(super) fn read(path: &Path) -> Result<HashMap<String, Value>, String> {

@@ -11,18 +11,15 @@ use std::{
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use raft_actor::{
+    internal::command_text,
     sessions::SessionCommand,
-    state_machine::command_text,
     types::{LogIndex, NodeId, ShardId},
 };
 use raft_storage_file::{
-    check_database,
     convert::{Direction, convert},
     disk::{Disk, RealDisk},
-    inspect::{
-        Damage, LogReport, Record, Report, SegmentReport, SnapshotReport, Verdict, dump_with_commands,
-        inspect,
-    },
+    inspect::{Damage, LogReport, Record, Report, SegmentReport, SnapshotReport, Verdict, inspect},
+    internal::{check_database, dump_with_commands},
     repair::{Loss, repair, set_aside, skip_command},
     survivor::recover,
 };

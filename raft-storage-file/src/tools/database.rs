@@ -7,10 +7,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use raft_actor::{
-    LogId,
-    state_machine::{Records, position_in},
-};
+use raft_actor::{LogId, internal::position_in, state_machine::Records};
 use redb::{BackendError, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
 
 use super::{

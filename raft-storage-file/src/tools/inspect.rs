@@ -92,13 +92,14 @@ pub fn dump(disk: &Arc<dyn Disk>, folder: &Path, mut each: impl FnMut(Record)) -
 }
 
 /// Receives a record, and the bytes of its command if it has one.
-type Each<'a> = &'a mut dyn FnMut(Record, Option<&[u8]>);
+pub(crate) type Each<'a> = &'a mut dyn FnMut(Record, Option<&[u8]>);
 
 /// Does the same as [`dump`], whose released records have a command only in hexadecimal.
-///
-/// This function is public only for `raft-storage`.
-#[doc(hidden)]
-pub fn dump_with_commands(disk: &Arc<dyn Disk>, folder: &Path, each: Each<'_>) -> Result<(), StorageError> {
+pub(crate) fn dump_with_commands(
+    disk: &Arc<dyn Disk>,
+    folder: &Path,
+    each: Each<'_>,
+) -> Result<(), StorageError> {
     let found: Vec<PathBuf> = DataFolder::find(&**disk, folder)?.logs;
     let is_one_log: bool = found.len() == 1;
     let (members, logs): (Vec<Member>, Vec<PathBuf>) = shared_log::split(disk, found);

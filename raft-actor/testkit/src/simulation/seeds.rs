@@ -10,7 +10,7 @@ use super::{
     workload::stream_seed,
 };
 use crate::{invariants::Violation, simulator::SimRuntime};
-use raft_actor::{error::panic_message, runtime::Runtime};
+use raft_actor::{internal::panic_message, runtime::Runtime};
 
 /// Runs `simulate` until it ends, panics, or the monitor sees a violation.
 pub(super) fn run_seed(

@@ -5,7 +5,10 @@ use std::path::Path;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig};
 
-use crate::certificates::{ClientCertificates, CredentialError, at};
+use raft_actor_protocol::{
+    certificates::CredentialError,
+    internal::{ClientCertificates, at},
+};
 
 /// Returns the configuration of a client with the certificates in this folder.
 pub(super) fn config(folder: &Path) -> Result<TlsConfig, CredentialError> {

@@ -8,8 +8,8 @@ use hyper::{StatusCode, body::Incoming};
 use raft_actor::Encoding;
 use raft_actor_protocol::{
     ApiError,
-    batch::{MESSAGE_PACK_BATCH, POSTCARD_BATCH, ResultHead, read_frame},
     error::{Done, ErrorKind},
+    internal::batch::{MESSAGE_PACK_BATCH, POSTCARD_BATCH, ResultHead, read_frame},
     requests::QUERY_PATH,
 };
 use tokio::{sync::oneshot, time::timeout};

@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use raft_actor::Encoding;
-use raft_actor_protocol::batch::{ItemHead, write_frame};
+use raft_actor_protocol::internal::batch::{ItemHead, write_frame};
 use tokio::{
     runtime::{Handle, Id},
     sync::{Notify, oneshot},

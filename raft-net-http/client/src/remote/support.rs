@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use hyper::{Response, StatusCode, body::Incoming};
-use raft_actor_protocol::batch::BATCHES_HEADER;
+use raft_actor_protocol::internal::batch::BATCHES_HEADER;
 use tokio::{sync::watch, time::timeout};
 
 /// How long calls wait for the response to the first one. It may belong to a group without a leader.

@@ -17,7 +17,7 @@
 #[cfg(feature = "generate")]
 mod authority;
 #[cfg(feature = "certificates")]
-mod files;
+pub(crate) mod files;
 #[cfg(feature = "certificates")]
 mod pem;
 
@@ -28,7 +28,7 @@ use raft_actor::types::{ClusterId, NodeId};
 #[cfg(feature = "generate")]
 pub use self::authority::{authority_expiry, create, create_for};
 #[cfg(feature = "certificates")]
-pub use self::files::{Certificates, ClientCertificates};
+pub use self::files::Certificates;
 
 /// The file with the certificate of the authority.
 pub const AUTHORITY_FILE: &str = "ca.pem";
@@ -93,7 +93,6 @@ pub struct CredentialError {
 }
 
 /// Returns a function that adds a path to an error.
-#[doc(hidden)]
-pub fn at<E: fmt::Display>(path: &std::path::Path) -> impl Fn(E) -> CredentialError {
+pub(crate) fn at<E: fmt::Display>(path: &std::path::Path) -> impl Fn(E) -> CredentialError {
     move |error| CredentialError { file: path.display().to_string(), reason: error.to_string() }
 }

@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
 use crate::certificates::{CallerRole, CredentialError, at};
-use crate::decode_text;
+use crate::parse::text::decode_text;
 
 /// How many digits of a hash identify a token in a line that is cut off.
 const PREFIX_DIGITS: usize = 16;

@@ -20,7 +20,7 @@ use axum::{
     },
 };
 use raft_actor_client::error::ErrorKind;
-use raft_net_http::api::BodyHash;
+use raft_net_http::internal::BodyHash;
 use tokio::{runtime::Handle, sync::oneshot, task::JoinError};
 use tower_service::Service as _;
 

@@ -14,7 +14,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use raft_actor_client::requests::{IDEMPOTENCY_KEY_HEADER, JSON};
-use raft_net_http::api::{BodyHash, KeyHeader, from_json_within};
+use raft_net_http::internal::{BodyHash, KeyHeader, from_json_within};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{

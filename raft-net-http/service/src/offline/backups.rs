@@ -9,7 +9,7 @@ use raft_actor::{
     ClusterId, ClusterTime, LogId, LogIndex, Membership, NodeId, SnapshotView, Term,
     backup::{BackupReader, CHUNK_BYTES, Header},
     entry::SnapshotMeta,
-    offline::{ShardHead, write_backup, write_sharded_backup},
+    internal::offline::{ShardHead, write_backup, write_sharded_backup},
     sessions::SessionTable,
 };
 use serde::{Deserialize, Serialize};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft_actor::offline::{Token, Tokens};
+use raft_actor::internal::offline::{Token, Tokens};
 
 /// Exports contain the names.
 #[derive(Default)]

@@ -8,7 +8,7 @@ use std::{
 
 use raft_actor::{
     Encoding,
-    offline::{Origin, Recode, SKIPPED, is_serde_snapshot, saved_keys, saved_sessions},
+    internal::offline::{Origin, Recode, SKIPPED, is_serde_snapshot, saved_keys, saved_sessions},
     sessions::SessionTable,
 };
 

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_actor::offline::Fault;
+use raft_actor::internal::offline::Fault;
 
 use super::{json, packing::Packed};
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::Path};
 
 use raft_actor::{
     ClusterTime, SnapshotView,
-    offline::{
+    internal::offline::{
         Origin, Recode, SHARDS_MAX, SKIPPED, SavedKey, SavedSession, ShardHead, session_table, with_keys,
         with_mark,
     },

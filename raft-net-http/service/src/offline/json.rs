@@ -3,7 +3,7 @@
 use std::fmt::{Display, Write};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use raft_actor::offline::{Fault, Token, Tokens};
+use raft_actor::internal::offline::{Fault, Token, Tokens};
 
 /// serde_json reads 128 levels, and a line adds one.
 const DEPTH_MAX: usize = 120;

@@ -10,7 +10,7 @@ use std::{
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use raft_actor::{
     StateMachineError,
-    offline::{Fault, Token, Tokens, decode_edited, difference},
+    internal::offline::{Fault, Token, Tokens, decode_edited, difference},
 };
 use raft_actor_client::printable;
 use serde::{Serialize, de::DeserializeOwned};

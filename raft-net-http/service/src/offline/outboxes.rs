@@ -2,7 +2,7 @@
 
 use raft_actor::{
     Encoding,
-    offline::{Token, Tokens},
+    internal::offline::{Token, Tokens},
 };
 use serde::Serialize;
 

@@ -3,7 +3,7 @@
 use std::{fmt, iter};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use raft_actor::offline::{SOME_NULL, Token, Tokens};
+use raft_actor::internal::offline::{SOME_NULL, Token, Tokens};
 use rmp::{Marker, encode};
 use serde::{
     Deserialize, Deserializer, Serialize,

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use raft_actor::{
     BatchStateMachine, Encoding, Sharded, SnapshotView,
-    offline::{self, Fault, Recode, Replayer, misplaced_event, recode},
+    internal::offline::{self, Fault, Recode, Replayer, misplaced_event, recode},
     state_machine::{Codec, Records},
 };
 use serde::{Deserialize, Serialize};

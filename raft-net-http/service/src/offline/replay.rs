@@ -8,10 +8,10 @@ use std::{
 use raft_actor::{
     GroupId, LogId, LogIndex, StateMachineError,
     entry::{LogState, SnapshotMeta},
-    offline::{ReplayFailure, Replayed, Replayer, Token, Tokens, without_mark},
+    internal::offline::{ReplayFailure, Replayed, Replayer, Token, Tokens, without_mark},
     shards::MAP_GROUP,
 };
-use raft_storage_file::{StoppedGroup, open_stopped};
+use raft_storage_file::internal::{StoppedGroup, open_stopped};
 use tokio::runtime;
 
 use super::{

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use raft_actor::offline::{Fault, Token, Tokens};
+use raft_actor::internal::offline::{Fault, Token, Tokens};
 use rmp::Marker;
 
 use super::{

@@ -11,9 +11,7 @@ use std::{
 };
 
 use raft_actor::{
-    StateMachineError,
-    state_machine::{DatabaseFailure, Records},
-    storage::StorageError,
+    StateMachineError, internal::DatabaseFailure, state_machine::Records, storage::StorageError,
 };
 use raft_storage_file::disk::{self, Disk, DiskFile};
 

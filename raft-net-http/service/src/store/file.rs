@@ -218,7 +218,7 @@ impl StorageBackend for Backend {
 
 #[cfg(test)]
 mod tests {
-    use raft_actor::state_machine::DatabaseFailure;
+    use raft_actor::internal::DatabaseFailure;
     use raft_storage_file::disk::{Disk, RealDisk};
 
     use super::*;

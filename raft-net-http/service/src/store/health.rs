@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use raft_actor::state_machine::DatabaseFailure;
+use raft_actor::internal::DatabaseFailure;
 
 use super::error::StoreError;
 

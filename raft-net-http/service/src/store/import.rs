@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, mem, path::Path, sync::Arc};
 
 use raft_actor::{
     SnapshotView,
-    offline::{Origin, Tokens},
+    internal::offline::{Origin, Tokens},
 };
 
 use super::{

@@ -1,7 +1,7 @@
 //! Converts the keys of rows to the MessagePack of an export, and back.
 
 use actix_web::web::Bytes;
-use raft_actor::offline::{Token, Tokens};
+use raft_actor::internal::offline::{Token, Tokens};
 
 use super::key::{Encode, Shape};
 use crate::offline::lines::pack;

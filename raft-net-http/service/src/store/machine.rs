@@ -8,7 +8,8 @@ use std::{io, marker::PhantomData, sync::Arc};
 use raft_actor::{
     Batch, BatchStateMachine, ClusterTime, Digest, Encoding, FeedView, Queries, SnapshotView,
     StateMachineError,
-    state_machine::{RecordChange, Records, SharedMonitor, build_of, outside_command, position_in},
+    internal::{build_of, outside_command, position_in},
+    state_machine::{RecordChange, Records, SharedMonitor},
 };
 
 use super::{

@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use raft_actor::state_machine::{DatabaseFailure, DatabaseMonitor, DatabaseWork};
+use raft_actor::internal::{DatabaseFailure, DatabaseMonitor, DatabaseWork};
 
 use super::{database::Database, directory::Directory, error::StoreError, export::Export, scrub::Scrub};
 

@@ -11,8 +11,11 @@ use std::{
 
 use raft_actor::{
     BatchStateMachine, Encoding, NodeId, SnapshotView,
-    offline::{EventKey, Origin, Replayer, replayer, waiting_events},
-    state_machine::{DatabaseFailure, Records},
+    internal::{
+        DatabaseFailure,
+        offline::{EventKey, Origin, Replayer, replayer, waiting_events},
+    },
+    state_machine::Records,
 };
 use raft_storage_file::disk::Disk;
 

@@ -12,8 +12,8 @@ use std::{
 use raft_actor::{
     NodeId, StateMachineError,
     entry::SnapshotMeta,
-    node::ReplicaContents,
-    state_machine::{Records, position_in},
+    internal::{ReplicaContents, position_in},
+    state_machine::Records,
     storage::StorageError,
     types::HardState,
 };

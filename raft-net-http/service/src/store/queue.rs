@@ -2,7 +2,10 @@
 
 use std::{marker::PhantomData, sync::Arc};
 
-use raft_actor::{OutboxFull, Position, StateMachineError, offline::Recode, state_machine::outbox_name};
+use raft_actor::{
+    OutboxFull, Position, StateMachineError,
+    internal::{offline::Recode, outbox_name},
+};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{

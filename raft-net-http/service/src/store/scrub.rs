@@ -5,7 +5,7 @@
 
 use std::sync::atomic::Ordering;
 
-use raft_actor::state_machine::DatabaseWork;
+use raft_actor::internal::DatabaseWork;
 
 use super::{database::Database, error::StoreError, size::Size, table::Schema, transaction::View};
 

@@ -7,7 +7,7 @@ use std::{
 
 use raft_actor::{
     Digest, Encoding, StateMachineError,
-    offline::{Recode, recode},
+    internal::offline::{Recode, recode},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -48,7 +48,7 @@ pub trait AnyTable: Declared {}
 impl<T: Declared> AnyTable for T {}
 
 mod sealed {
-    use raft_actor::{StateMachineError, offline::Recode};
+    use raft_actor::{StateMachineError, internal::offline::Recode};
     use serde::{Serialize, de::DeserializeOwned};
 
     use super::Shape;

@@ -14,9 +14,9 @@ use raft_service::{
     testing::Cluster,
 };
 use raft_storage_file::{
-    check_database,
     disk::{Disk, RealDisk},
     inspect::{Verdict, inspect},
+    internal::check_database,
 };
 
 use super::{Command, DATABASE, ITEMS, Shop, add, alone, compact, count, serve, until};

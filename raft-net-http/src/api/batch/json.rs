@@ -1,7 +1,7 @@
 //! A batch in JSON, with one item or result per line.
 
 use actix_web::web::Bytes;
-use raft_actor_protocol::batch::{ItemHead, ResultHead};
+use raft_actor_protocol::internal::batch::{ItemHead, ResultHead};
 use serde::{
     Deserialize,
     de::{DeserializeOwned, IgnoredAny},

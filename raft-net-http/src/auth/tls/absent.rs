@@ -6,7 +6,7 @@ use raft_actor::{
     transport::TransportError,
     types::{ClusterId, NodeId},
 };
-use raft_actor_protocol::certificates::{CredentialError, at};
+use raft_actor_protocol::{certificates::CredentialError, internal::at};
 
 use crate::common::stream::{Connection, CountingStream};
 

@@ -10,7 +10,10 @@ use std::{
 };
 
 use raft_actor::{internal::ProblemKind, status::Alarm};
-use raft_actor_protocol::certificates::{Certificates, CredentialError, at};
+use raft_actor_protocol::{
+    certificates::{Certificates, CredentialError},
+    internal::at,
+};
 use rustls::{
     ServerConfig,
     client::verify_server_name,

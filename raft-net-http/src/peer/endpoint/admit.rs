@@ -3,10 +3,8 @@
 use std::sync::Arc;
 
 use raft_actor::{
-    node::{
-        AnyNode,
-        joining::{self, Admission},
-    },
+    internal::joining::{self, Admission},
+    node::AnyNode,
     types::NodeId,
 };
 use raft_actor_protocol::Address;

@@ -13,7 +13,6 @@ const MARKER: &str = "raft-public";
 /// The path prefixes for which the guard of the server checks no host, origin or role.
 ///
 /// This type is public only for `raft-service`.
-#[doc(hidden)]
 #[derive(Clone, Default)]
 pub struct PublicPaths {
     /// Without a trailing slash.
@@ -23,6 +22,7 @@ pub struct PublicPaths {
     used: Arc<AtomicUsize>,
 }
 
+#[allow(missing_docs, reason = "the type is no part of the stable API")]
 impl PublicPaths {
     /// Panics if `prefix` is not a plain path, or is reserved.
     #[track_caller]

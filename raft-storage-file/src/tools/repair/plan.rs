@@ -7,7 +7,7 @@ use std::{
 
 use raft_actor::{
     entry::SnapshotMeta,
-    node::{ReplicaContents, StoredReplica},
+    internal::{ReplicaContents, StoredReplica},
     storage::StorageError,
     types::{GroupId, LogIndex},
 };

@@ -8,10 +8,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use raft_actor::{
-    node::{ReplicaContents, Survey},
-    storage::StorageError,
-};
+use raft_actor::{internal::ReplicaContents, node::Survey, storage::StorageError};
 
 use super::{
     own_log,

@@ -8,11 +8,7 @@ use super::{
     server::Server,
 };
 use crate::simulation::{Chance, EXACTLY_ONCE, coverage};
-use raft_actor::{
-    WriteError,
-    error::SessionError,
-    sessions::{KeyedRequest, SessionOutput},
-};
+use raft_actor::{WriteError, error::SessionError, internal::KeyedRequest, sessions::SessionOutput};
 
 const REPEATED: &str = "retries that got the first output";
 const RESOLVED: &str = "unknown outcomes resolved by a key";

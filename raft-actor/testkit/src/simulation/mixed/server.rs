@@ -34,13 +34,14 @@ use raft_actor::{
     BatchStateMachine, ClusterId, Consistency, GroupId, Groups, Node, NodeBuilder, NodeId, Queries,
     SerdeMachine, Sessions, ShardedNode, ShutdownOutcome, StartError, WriteError,
     core::{Effect, Input, Raft},
-    node::{
-        AnyNode, Survey,
+    internal::{
+        KeyedRequest,
         joining::{Admission, admit, ask_to_join},
     },
+    node::{AnyNode, Survey},
     observer::{Observer, Step},
     runtime::{Affinity, BoxFuture, SharedRuntime, sleep, timeout},
-    sessions::{KeyedRequest, SessionOutput},
+    sessions::SessionOutput,
     shards::{MAP_GROUP, MapChange, shard_of},
     transport::{Inbox, Transport},
     types::{Role, Time},

@@ -7,7 +7,8 @@ use super::counters::Query;
 use crate::stored::SimulatedStore;
 use raft_actor::{
     BatchStateMachine, Consistency, Node, Queries, Sessions, WriteError,
-    sessions::{KeyedRequest, SessionCommand, SessionOutput},
+    internal::KeyedRequest,
+    sessions::{SessionCommand, SessionOutput},
 };
 
 /// Increments a counter, calls [`panic_on_poison`](super::panic_on_poison) with the padding, and returns the

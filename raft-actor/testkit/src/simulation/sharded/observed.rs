@@ -20,7 +20,7 @@ use crate::{
 };
 use raft_actor::{
     Batch, BatchStateMachine, ClusterTime, Digest, Encoding, Position, Queries, ShardId, Sharded,
-    SnapshotView, StateMachineError, error::panic_message, shards::shard_of, state_machine::Records,
+    SnapshotView, StateMachineError, internal::panic_message, shards::shard_of, state_machine::Records,
 };
 
 /// A command with a tag that identifies its write.

@@ -167,13 +167,14 @@ fn trusting(
 }
 
 /// The certificates of a client. It may have none of its own, and only know the authorities of the nodes.
-#[doc(hidden)]
+#[allow(missing_docs, reason = "the type is no part of the stable API")]
 #[derive(Debug)]
 pub struct ClientCertificates {
     pub authorities: Vec<CertificateDer<'static>>,
     pub own: Option<Certificates>,
 }
 
+#[allow(missing_docs, reason = "the type is no part of the stable API")]
 impl ClientCertificates {
     /// Reads the files of a folder. If it contains only `ca.pem`, the client has no certificate of its own.
     pub fn read(folder: &Path) -> Result<ClientCertificates, CredentialError> {

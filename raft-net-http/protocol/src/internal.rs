@@ -1,0 +1,15 @@
+//! Items that are public only for the other crates of the framework. Any release can change them.
+
+#[cfg(feature = "certificates")]
+pub use crate::certificates::files::ClientCertificates;
+pub use crate::parse::text::decode_text;
+
+pub mod batch {
+    pub use crate::batch::*;
+}
+
+pub fn at<E: std::fmt::Display>(
+    path: &std::path::Path,
+) -> impl Fn(E) -> crate::certificates::CredentialError {
+    crate::certificates::at(path)
+}
