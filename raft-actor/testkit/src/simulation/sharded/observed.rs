@@ -180,15 +180,15 @@ impl<W: ShardedWorkload, S: Sharded> BatchStateMachine for Observed<W, S> {
         Some(move |output: &Self::Output| output.as_ref().is_ok_and(&is_erased))
     }
 
-    /// The tag comes last, because the first bytes of a command identify its encoding.
+    /// The tag comes first, because the last bytes of a command identify its encoding.
     fn encode_command((tag, command): &Self::Command) -> Result<Bytes, StateMachineError> {
         let encoded: Bytes = command.as_ref().map(S::encode_command).transpose()?.unwrap_or_default();
-        Ok([&encoded[..], &tag.to_le_bytes()[..], &[u8::from(command.is_some())][..]].concat().into())
+        Ok([&tag.to_le_bytes()[..], &[u8::from(command.is_some())][..], &encoded[..]].concat().into())
     }
 
     fn decode_command(bytes: &Bytes) -> Result<Self::Command, StateMachineError> {
-        let (command, &[tag @ .., has_command]): (&[u8], &[u8; 9]) =
-            bytes.split_last_chunk().ok_or("the command has no tag")?;
+        let (&[tag @ .., has_command], command): (&[u8; 9], &[u8]) =
+            bytes.split_first_chunk().ok_or("the command has no tag")?;
         let command: Option<S::Command> =
             (has_command == 1).then(|| S::decode_command(&bytes.slice_ref(command))).transpose()?;
         Ok((u64::from_le_bytes(tag), command))
