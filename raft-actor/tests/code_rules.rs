@@ -1,6 +1,8 @@
 //! Checks the rules in CONTRIBUTING.md that the compiler and clippy cannot check.
 
+mod adapters;
 mod cycles;
+mod hidden_items;
 mod http_layers;
 mod imports;
 
@@ -112,6 +114,11 @@ const LAYERS: &[Layer] = &[
         imports: &[DATA, TRAITS, CORE, TOOLS, EVENTS, BACKUP, &["actors"]],
         reason: "the node combines all parts, but does not need the code that uses it",
     },
+    Layer {
+        modules: &["internal"],
+        imports: &[DATA, TRAITS, &["node", "sessions", "client", "groups", "shards", "offline"]],
+        reason: "our other crates control a node only through its handles",
+    },
 ];
 
 /// Words that must not appear in the code of certain folders.
@@ -217,7 +224,7 @@ fn modules_import_only_what_their_layer_allows() {
         let (module, source) = (module.trim_start_matches("compat/"), source.replace("compat::", ""));
         let module = module.split('/').next().unwrap_or_default().trim_end_matches(".rs");
         let Some(layer) = LAYERS.iter().find(|layer| layer.modules.contains(&module)) else {
-            if !["lib", "compat", "internal"].contains(&module) {
+            if !["lib", "compat"].contains(&module) {
                 errors.push(format!("{path}: add the module `{module}` to a layer in {}", file!()));
             }
             continue;

@@ -1,6 +1,7 @@
 //! All tests of raft-actor, in one binary. Each module is named after what it tests.
 
 mod actix;
+mod adapters;
 mod backup;
 mod bad_peers;
 mod broken_snapshots;
