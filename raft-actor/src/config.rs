@@ -72,7 +72,8 @@ pub struct Config {
     /// `Service`, and false in any other node. Default: None.
     pub skip_panics: Option<bool>,
     /// Timeout of a write or a read. At least `election_timeout_max`. A leader transfers leadership if its
-    /// state machine makes no progress for three quarters of this time. Default: 5 s.
+    /// state machine makes no progress for three quarters of this time. With `skip_panics`, a read on a
+    /// follower gets this time again once the leader has applied its entries. Default: 5 s.
     pub request_timeout: Duration,
     /// Maximum time that a shutdown waits for the disk and the state machine. The server of `raft-net-http`
     /// then gives the remaining responses and streams the same time, rounded down to whole seconds, but at

@@ -111,6 +111,23 @@ fn health_waits_for_a_voter_that_has_lent_its_vote() {
 }
 
 #[test]
+fn health_waits_until_lent_data_groups_are_back() {
+    let flags =
+        "--groups 1 --shards 2 --voters 3 --election-timeout-min-ms 1500 --election-timeout-max-ms 3000";
+    let mut cluster = start(4, "serve-sharded", flags);
+    join(&mut cluster, 4, 1);
+    wait_until(TIMEOUT, "the new learner", || roles(&cluster, 1)[&0].1 == [4]);
+    repeat(&cluster, "health --all-members");
+    [3, 2].into_iter().for_each(|node| assert!(cluster.signal(node, "TERM").success()));
+    cluster.start(2);
+    assert!(repeat(&cluster, "health").contains("Node 3 has lent its data groups to node 4"));
+    cluster.start(3);
+    through(&cluster.address(1), "health --wait 90s").unwrap();
+    let map = Operator::new([cluster.address(1)], TIMEOUT).shard_map().unwrap();
+    assert!(map.groups.values().all(|it| it.members == [1, 2, 3].map(NodeId).into()), "{map:?}");
+}
+
+#[test]
 fn a_node_can_move_with_or_without_its_disk_but_does_not_return_after_its_removal() {
     let mut cluster = start(4, "serve", "--voters 3");
     assert_eq!(cluster.put(1, "key", "value").0, 200);
@@ -248,6 +265,7 @@ fn health_names_the_spare_and_member_replace_uses_it() {
     wait_until(TIMEOUT, "the advice", || {
         let problems = operator.cluster_health().map(|it| it.1.problems).unwrap_or_default();
         problems.iter().any(|it| it.message.ends_with("this heals by itself: a spare replaces it."))
+            && problems.iter().any(|it| it.message.contains("the leader waits until node 3 works"))
     });
     repeat(&cluster, &format!("member replace 3 4 {}", cluster.address(4)));
     await_voters(&cluster, [1, 2, 4]);

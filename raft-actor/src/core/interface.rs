@@ -180,7 +180,7 @@ pub enum Input {
         id: u64,
     },
     /// Like [`Input::Transfer`], but the leader first applies its whole log, so that every client learns the
-    /// outcome of its write.
+    /// outcome of its write. The core ignores this unless it leads a healthy cluster.
     #[doc(hidden)]
     PlannedTransfer { to: NodeId },
     /// The state machine pauses for the work on a large state, or has caught up after it. A busy node
@@ -196,7 +196,8 @@ pub enum Input {
     SnapshotWithdrawn,
     /// The groups of a sharded cluster have agreed on this version of the application's commands.
     ClusterVersion { version: u32 },
-    /// Whether this build can't read a part of its state. An impaired node declines leadership.
+    /// Whether this build can't read a part of its state. An impaired node declines leadership, and gives it
+    /// away.
     Impaired { is_impaired: bool },
     /// The first entry of an [`Effect::ReadLog`] is damaged. The core handles this like
     /// [`Input::LogDamaged`], and reads the entry again from time to time.

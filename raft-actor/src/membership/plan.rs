@@ -17,7 +17,8 @@ pub(crate) struct Plan {
     pub(crate) stand_ins: BTreeMap<NodeId, NodeId>,
     /// Each node that is gone, and the node that takes over its data groups.
     pub(crate) successors: BTreeMap<NodeId, NodeId>,
-    /// Each node that was away while others stopped, and the node that has its data groups until it returns.
+    /// Each node that was away while others stopped, and the node that has or gets its data groups. While
+    /// they return, that is the node itself.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) lent_data: BTreeMap<NodeId, NodeId>,
     /// The nodes that have got a successor although they responded, because they were stuck in a data group.
@@ -33,6 +34,14 @@ impl Plan {
     /// the main group ignores that in favour of the setting `voters`.
     pub(crate) fn recorded_size(&self, is_main_group: bool) -> Option<u64> {
         self.size.or(self.former_size.filter(|_| !is_main_group))
+    }
+
+    /// Returns each lender of data groups, with another node that still has some of them.
+    pub(crate) fn data_borrowers(&self) -> impl Iterator<Item = (NodeId, NodeId)> {
+        self.lent_data.iter().filter_map(|(lender, holder)| {
+            let predecessor = || Some(self.successors.iter().find(|(_, new)| *new == lender)?.0);
+            Some((*lender, *Some(holder).filter(|it| *it != lender).or_else(predecessor)?))
+        })
     }
 
     /// Forgets what a step has overruled.

@@ -41,6 +41,8 @@ pub struct GroupHealth {
     pub stand_ins: BTreeMap<NodeId, NodeId>,
     /// In group 0, each node that is gone, and the node that is taking over its data groups.
     pub successors: BTreeMap<NodeId, NodeId>,
+    /// In group 0, each node that was away while others stopped, and the node that has its data groups.
+    pub lent_data: BTreeMap<NodeId, NodeId>,
     /// In group 0, the nodes that have got a successor because they made no progress in a data group.
     pub unfit_nodes: BTreeSet<NodeId>,
 }
@@ -100,6 +102,7 @@ impl GroupHealth {
             group.missing_voters = leader.wanted_voters.saturating_sub(voters);
             group.stand_ins.clone_from(&leader.membership.plan().stand_ins);
             group.successors.clone_from(&leader.membership.plan().successors);
+            group.lent_data = leader.membership.plan().data_borrowers().collect();
             group.unfit_nodes.clone_from(&leader.membership.plan().unfit);
         }
         for node in &group.awaited_voters {

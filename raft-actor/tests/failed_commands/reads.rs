@@ -28,9 +28,13 @@ fn the_read_of_a_follower_outlasts_a_slow_command_on_both_nodes() {
     simulate(1, async |simulator| {
         let site = Site::running(&simulator, FRAGILE).await;
         let [leader, follower, _] = site.roles().await;
-        site.cluster.set_work_time(follower, 3000);
+        site.cluster.set_work_time(follower, 4800);
         site.cluster.set_work_time(leader, 3000);
-        site.submit(leader, &[Command::Add(1)], 200).await;
+        site.submit(leader, &[Command::Add(1)], 1).await;
+        // The simulator calls `apply` at a random moment of the work time.
+        while site.calls() == 0 {
+            site.wait(1).await;
+        }
         site.cluster.set_work_time(leader, 0);
         let speed_up = async {
             site.wait(4000).await;

@@ -139,6 +139,8 @@ fn a_spare_keeps_the_vote_and_the_data_of_a_node_that_returns_after_the_timeout(
         site.shut_down(1).await;
         site.shut_down(2).await;
         site.start(&[2]).await;
+        site.assert_serve(&[2]).await;
+        assert_eq!(site.health().await.groups[&MAIN].lent_data, [(NodeId(1), NodeId(4))].into());
         site.sleep(610_000).await;
         site.start(&[1]).await;
         site.sleep(10_000).await;

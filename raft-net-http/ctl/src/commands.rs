@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// How long a command repeats a request that the cluster can't carry out yet.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the command in `arguments`, which begin with the name of the program.
 ///
@@ -97,7 +97,7 @@ fn run_command(command: &str, flags: &ArgMatches, out: &mut dyn Write) -> Result
             leader::transfer(&operator, to.map(NodeId), json, out)
         }
         "outbox" => outbox::run(&operator, flags, json, out),
-        "skip" => skip::run(&operator, flags, json, out),
+        "skip" => skip::run(&operator, TIMEOUT, flags, json, out),
         // A snapshot of a large state takes minutes.
         "snapshot" => snapshot::take(&self::operator(flags, 60 * TIMEOUT)?, json, out),
         "purge" => snapshot::purge(&self::operator(flags, 1080 * TIMEOUT)?, json, out),

@@ -12,7 +12,6 @@ use raft_actor_client::Operator;
 
 use crate::{
     Failure,
-    commands::TIMEOUT,
     flags::{integer, switch},
     recover::CONFIRMATION,
     status::print_json,
@@ -34,11 +33,12 @@ pub(crate) fn command() -> Command {
 
 pub(crate) fn run(
     operator: &Operator,
+    timeout: Duration,
     flags: &ArgMatches,
     json: bool,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
-    if !flags.get_flag(CONFIRMATION) && was_applied(operator)? {
+    if !flags.get_flag(CONFIRMATION) && was_applied(operator, timeout)? {
         return Err(Failure::Refused(format!(
             "a node has applied the failed entry before, so a client may have seen it succeed. Nothing was \
              changed; start the previous build, which loses nothing, or add --{CONFIRMATION}"
@@ -52,9 +52,9 @@ pub(crate) fn run(
 }
 
 /// Waits for a leader, because only its status shows what the other nodes have applied.
-fn was_applied(operator: &Operator) -> Result<bool, Failure> {
+fn was_applied(operator: &Operator, timeout: Duration) -> Result<bool, Failure> {
     let began = Instant::now();
-    while began.elapsed() < TIMEOUT {
+    while began.elapsed() < timeout {
         let (cluster, health) = operator.cluster_health()?;
         if cluster.leader.and_then(|leader| cluster.nodes.get(&leader)?.status.as_ref()).is_some() {
             return Ok(health.problems.iter().any(|it| it.name == ProblemKind::ReplayFailed.name()));

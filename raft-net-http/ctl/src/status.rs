@@ -89,9 +89,10 @@ impl Judged {
         Ok(Judged::all((overview, health)))
     }
 
-    /// Fails the verdict while a voter has lent its vote. Otherwise, a script would stop the next node.
+    /// Fails the verdict while a node has lent its vote or data. Otherwise, a script would stop the next
+    /// node.
     fn awaiting_lenders(mut self) -> Judged {
-        if !self.health.stand_ins.is_empty() {
+        if !self.health.stand_ins.is_empty() || !self.health.lent_data.is_empty() {
             (self.health.is_healthy, self.health.is_working) = (false, false);
             match &mut self.report {
                 Report::One(cluster) => cluster.is_healthy = false,
@@ -108,7 +109,13 @@ impl Judged {
         Ok(())
     }
 
-    fn print_lent_votes(&self, out: &mut dyn Write) -> Result<(), Failure> {
+    fn print_loans(&self, out: &mut dyn Write) -> Result<(), Failure> {
+        for (node, spare) in &self.health.lent_data {
+            writeln!(
+                out,
+                "Node {node} has lent its data groups to node {spare}. They return once it works."
+            )?;
+        }
         for (voter, spare) in &self.health.stand_ins {
             writeln!(
                 out,
@@ -229,7 +236,7 @@ pub(crate) fn check(
                 false => writeln!(out, "{}", printable(cluster.report.summary()))
                     .map_err(Failure::from)
                     .and_then(|()| cluster.print_problems(out))
-                    .and_then(|()| cluster.print_lent_votes(out)),
+                    .and_then(|()| cluster.print_loans(out)),
             };
             // A closed pipe counts as a success, so it must not replace the verdict.
             return if is_healthy { printed } else { Err(Failure::Unhealthy) };

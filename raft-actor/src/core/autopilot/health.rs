@@ -14,6 +14,9 @@ use crate::{
 /// The status names a stalled peer after this many election timeouts.
 const STALL_TIMEOUTS: u32 = 3;
 
+/// Writes fail at once if full peers have prevented a quorum for this many.
+const FULL_TIMEOUTS: u32 = 2;
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct Health {
     peers: BTreeMap<NodeId, Activity>,
@@ -113,7 +116,7 @@ impl Health {
             return;
         }
         // A fault that stops the whole group is no reason to replace the member that recovers last.
-        let advances = view.membership().has_quorum(|node| self.member(view, node).makes_progress);
+        let advances = view.membership().has_quorum(|node| self.makes_progress(view, node));
         for node in view.membership().nodes() {
             self.update(view, node, |activity, peer| {
                 let (before, measured_at) = activity.left_behind;
@@ -139,7 +142,21 @@ impl Health {
 
     /// A follower can't report that its log is full, but it then stalls and declines leadership at once.
     pub(super) fn full_peers(&self, view: &Protocol) -> impl Iterator<Item = NodeId> {
-        self.stalled_for(view, STALL_TIMEOUTS - 1).filter(|(_, peer)| peer.is_blocked).map(|(node, _)| node)
+        self.stalled_for(view, FULL_TIMEOUTS).filter(|(_, peer)| peer.is_blocked).map(|(node, _)| node)
+    }
+
+    fn makes_progress(&self, view: &Protocol, node: NodeId) -> bool {
+        let Some((activity, peer)) = self.get(view, node) else {
+            return node == view.id() && !view.is_log_full() && view.disk_stalled_for(view.now()).is_none();
+        };
+        activity.progressed_at.is_some_and(|at| view.now().since(at) < view.config().election_timeout_max)
+            && activity.is_able(view, &peer)
+    }
+
+    pub(super) fn is_dead(&self, view: &Protocol, node: NodeId) -> bool {
+        let config = view.config();
+        config.voters > 0
+            && self.get(view, node).is_some_and(|(it, _)| it.left_behind.0 >= config.voter_timeout)
     }
 
     pub(super) fn member(&self, view: &Protocol, node: NodeId) -> Member {
@@ -147,18 +164,18 @@ impl Health {
         let common =
             Member { responds: view.responds(node), has_state: view.has_state(node), ..Member::default() };
         let Some((activity, peer)) = self.get(view, node) else {
-            let works = node == view.id() && !view.is_log_full() && view.disk_stalled_for(now).is_none();
+            let works = self.makes_progress(view, node);
             return Member { makes_progress: works, works, stopped_since: self.stopping_since, ..common };
         };
         let is_recent =
             |time: Option<Time>| time.is_some_and(|at| now.since(at) < config.election_timeout_max);
-        let makes_progress = is_recent(activity.progressed_at) && activity.is_able(view, &peer);
+        let makes_progress = self.makes_progress(view, node);
         let silence = activity.silence(view, &peer);
         Member {
             makes_progress,
             works: makes_progress && peer.is_intact,
             silence,
-            is_dead: config.voters > 0 && activity.left_behind.0 >= config.voter_timeout,
+            is_dead: self.is_dead(view, node),
             is_missed: is_recent(activity.missed_at) && silence >= config.election_timeout_max,
             stopped_since: activity.stopped_since(view),
             last_reply: peer.last_reply,

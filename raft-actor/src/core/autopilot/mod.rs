@@ -16,7 +16,7 @@ pub(crate) use self::turns::TurnView;
 use self::{
     health::Health,
     leadership::{Candidate, Handicap, Leader, next_move},
-    roles::{Cluster, Gate, Handover, Member, Wanted, next_change},
+    roles::{Cluster, Gate, Member, TakeOver, Wanted, next_change},
 };
 use super::protocol::{Action, Protocol};
 use crate::{
@@ -32,7 +32,7 @@ pub(super) struct Autopilot {
     /// In group 0, the last report about each member that is stuck in a data group.
     stuck_nodes: BTreeMap<NodeId, (GroupId, Time)>,
     /// The requests of the current step.
-    handover: Option<Handover>,
+    take_over: Option<TakeOver>,
     turn: Option<NodeId>,
     /// The end of the pause after the last leadership transfer.
     rests_until: Time,
@@ -47,12 +47,11 @@ impl Autopilot {
 
     /// Roles change at heartbeats, or on request, so that the other steps stay cheap.
     pub(super) fn change_roles(&mut self, view: &Protocol) -> Option<Action> {
-        let has_task = || view.config().self_repair || !view.membership().pending_promotions().is_empty();
-        if self.handover.is_none() && !(view.is_heartbeat_due() && has_task()) {
+        if self.take_over.is_none() && !(view.is_heartbeat_due() && may_change_roles(view)) {
             return None;
         }
-        let handover = self.handover.take();
-        next_change(&self.cluster(view, handover))?.ok()
+        let take_over = self.take_over.take();
+        next_change(&self.cluster(view, take_over))?.ok()
     }
 
     pub(super) fn move_leadership(&mut self, view: &Protocol) -> Option<Action> {
@@ -94,7 +93,7 @@ impl Autopilot {
     }
 
     /// Collects the wanted and the observed state of a leader's group.
-    fn cluster<'a>(&'a self, view: &'a Protocol, handover: Option<Handover>) -> Cluster<'a> {
+    fn cluster<'a>(&'a self, view: &'a Protocol, take_over: Option<TakeOver>) -> Cluster<'a> {
         let (members, config) = (view.membership(), view.config());
         let member = |node| Member { stuck_in: self.stuck_in(view, node), ..self.health.member(view, node) };
         let gate = if view.is_halt_overdue() {
@@ -112,7 +111,7 @@ impl Autopilot {
                 repairs_disks: config.self_repair,
                 uses_spares: uses_spares(view),
                 voter_timeout: config.voter_timeout,
-                handover,
+                take_over,
             },
             members,
             data_nodes: &self.data_nodes,
@@ -128,16 +127,19 @@ impl Autopilot {
         if view.role() != Role::Leader {
             return;
         }
+        status.stalled_peers = self.health.stalled_peers(view).collect();
+        status.stuck_peers =
+            view.peers().keys().copied().filter(|node| self.health.is_dead(view, *node)).collect();
+        if !may_change_roles(view) {
+            return;
+        }
         let cluster = self.cluster(view, None);
-        let nodes = || cluster.members.nodes();
         // A closed gate does not show whether the leader wants a change.
         if view.config().self_repair && cluster.gate != Gate::Closed {
             status.repair_waits = next_change(&cluster).and_then(Result::err).map(|wait| wait.to_string());
         }
-        status.stalled_peers.extend(self.health.stalled_peers(view));
         status.spares.extend(cluster.spares());
         status.vacant_nodes.extend(cluster.vacant_nodes());
-        status.stuck_peers.extend(nodes().filter(|node| cluster.member(*node).is_dead));
         status.empty_peers.extend(self.data_nodes.iter().filter(|node| view.has_lost_disk(**node)));
     }
 }
@@ -145,4 +147,12 @@ impl Autopilot {
 /// Returns whether this node is set to keep the voters of its group.
 fn uses_spares(view: &Protocol) -> bool {
     view.config().voters > 0 && view.is_main_group()
+}
+
+/// A process can lead a thousand groups, and this is rarely true for more than one.
+fn may_change_roles(view: &Protocol) -> bool {
+    let members = view.membership();
+    uses_spares(view)
+        || !members.pending_promotions().is_empty()
+        || members.nodes().any(|node| view.has_lost_disk(node))
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Autopilot,
-    roles::{Handover, may_be_spare},
+    roles::{TakeOver, may_be_spare},
     uses_spares,
 };
 use crate::{
@@ -65,7 +65,7 @@ impl Autopilot {
             }
             Input::DataNodes { nodes } => self.data_nodes.clone_from(nodes),
             Input::TakeOver { old, new, address } => {
-                self.handover = Some(Handover { old: *old, new: *new, address: address.clone() });
+                self.take_over = Some(TakeOver { old: *old, new: *new, address: address.clone() });
             }
             Input::PlannedTransfer { to } => self.turn = Some(*to),
             Input::Absent { nodes } => return self.tell_leader(view, Extensions::of(&Absent(nodes.clone()))),

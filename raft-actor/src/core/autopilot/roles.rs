@@ -10,7 +10,7 @@ mod successors;
 mod tests;
 
 pub(super) use self::{
-    cluster::{Cluster, Gate, Handover, Member, Wanted},
+    cluster::{Cluster, Gate, Member, TakeOver, Wanted},
     spares::may_be_spare,
 };
 use crate::{core::protocol::Action, types::NodeId};
@@ -36,7 +36,7 @@ pub(super) fn next_change(cluster: &Cluster) -> Next {
             cluster.end_succession(),
             cluster.return_data(),
         ]),
-        false => cluster.hand_over(),
+        false => cluster.take_over(),
     };
     // Otherwise, the change would not commit, and the cluster could not recover without the spare.
     let can_commit = || cluster.members.has_quorum(|node| cluster.member(node).makes_progress);

@@ -54,6 +54,9 @@ pub struct HealthReport {
     /// Its [successors](GroupHealth::successors).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub successors: BTreeMap<NodeId, NodeId>,
+    /// Its [loans of data groups](GroupHealth::lent_data).
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub lent_data: BTreeMap<NodeId, NodeId>,
     /// See [`Health::unavailable_shards`].
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unavailable_shards: BTreeSet<ShardId>,
@@ -145,6 +148,7 @@ impl HealthReport {
             wanted_voters: wanted.filter(|(_, count)| *count > 0).collect(),
             stand_ins: health.groups.values().flat_map(|it| it.stand_ins.clone()).collect(),
             successors: health.groups.values().flat_map(|it| it.successors.clone()).collect(),
+            lent_data: health.groups.values().flat_map(|it| it.lent_data.clone()).collect(),
             unavailable_shards: health.unavailable_shards.clone(),
             missing_shards: evidence.values().flat_map(|it| &it.missing_shards).copied().collect(),
         }

@@ -30,12 +30,12 @@ pub(crate) struct Wanted {
     pub(crate) repairs_disks: bool,
     pub(crate) uses_spares: bool,
     pub(crate) voter_timeout: Duration,
-    pub(crate) handover: Option<Handover>,
+    pub(crate) take_over: Option<TakeOver>,
 }
 
 /// Group 0 asks a data group to give `new` the role of `old`.
 #[derive(Clone, Debug)]
-pub(crate) struct Handover {
+pub(crate) struct TakeOver {
     pub(crate) old: NodeId,
     pub(crate) new: NodeId,
     pub(crate) address: String,

@@ -9,7 +9,10 @@ use super::{Cluster, Next, Wait, cluster::record, first_step};
 use crate::{membership::MembershipChange, types::NodeId};
 
 /// Records that `new` takes the place of `old`. `loans` maps each lender to its borrower.
-pub(super) fn pass_on(loans: &mut BTreeMap<NodeId, NodeId>, old: NodeId, new: NodeId) {
+///
+/// If `old` is a borrower, its loan passes on, or ends if `new` is the lender. Otherwise, `old` becomes a
+/// lender. If `new` is the lender of another loan, its borrower holds the place of `old` instead.
+fn pass_on(loans: &mut BTreeMap<NodeId, NodeId>, old: NodeId, new: NodeId) {
     let borrower = loans.remove(&new).unwrap_or(new);
     match loans.values_mut().find(|node| **node == old) {
         Some(former) => *former = borrower,
@@ -41,6 +44,7 @@ impl Cluster<'_> {
         self.pass_vote(old, new, format!("gives the vote of node {old} to node {new}, because {reason}"))
     }
 
+    /// The step has its own plan, because a new role would end all loans of both nodes.
     fn pass_vote(&self, old: NodeId, new: NodeId, text: String) -> Next {
         let mut plan = self.members.plan().clone();
         pass_on(&mut plan.stand_ins, old, new);
@@ -57,16 +61,19 @@ impl Cluster<'_> {
     }
 
     pub(super) fn return_vote(&self) -> Next {
-        first_step(self.members.plan().stand_ins.iter().map(|(&old, &new)| {
-            if self.is_leader_new || !self.can_get_vote(old) {
-                return Some(Err(Wait::Recovery(old)));
+        first_step(self.members.plan().stand_ins.iter().map(|(&lender, &borrower)| {
+            if self.is_leader_new || !self.can_get_vote(lender) {
+                return Some(Err(Wait::Recovery(lender)));
             }
             // While another voter fails, the change would only risk the quorum.
-            if let Some(node) = self.members.all_voters().find(|it| *it != new && !self.member(*it).works) {
+            if let Some(node) =
+                self.members.all_voters().find(|it| *it != borrower && !self.member(*it).works)
+            {
                 return Some(Err(Wait::Voter(node)));
             }
-            let text = format!("gives node {old} its vote back from node {new}, because it has returned");
-            self.pass_vote(new, old, text)
+            let text =
+                format!("gives node {lender} its vote back from node {borrower}, because it has returned");
+            self.pass_vote(borrower, lender, text)
         }))
     }
 }

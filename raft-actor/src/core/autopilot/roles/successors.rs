@@ -16,8 +16,18 @@
 
 use std::cmp::Reverse;
 
-use super::{Cluster, Handover, Next, Wait, cluster::record, first_step, stand_ins::pass_on};
-use crate::{membership::MembershipChange, types::NodeId};
+use super::{Cluster, Next, TakeOver, Wait, cluster::record, first_step};
+use crate::{
+    membership::{MembershipChange, plan::Plan},
+    types::NodeId,
+};
+
+/// Gives `new` all that `old` has borrowed, or was about to take over.
+fn redirect(plan: &mut Plan, old: NodeId, new: NodeId) {
+    plan.successors.remove(&new);
+    let holders = plan.successors.values_mut().chain(plan.lent_data.values_mut());
+    holders.filter(|node| **node == old).for_each(|node| *node = new);
+}
 
 // Group 0.
 impl Cluster<'_> {
@@ -75,8 +85,12 @@ impl Cluster<'_> {
 
     fn succeed(&self, old: NodeId, new: NodeId) -> Next {
         let (mut plan, member) = (self.members.plan().clone(), self.member(old));
-        plan.successors.remove(&new);
-        plan.successors.values_mut().filter(|it| **it == old).for_each(|it| *it = new);
+        if member.is_dead || member.stuck_in.is_some() {
+            plan.lent_data.remove(&old);
+        } else if !plan.lent_data.values().any(|borrower| *borrower == old) {
+            plan.lent_data.insert(old, new);
+        }
+        redirect(&mut plan, old, new);
         plan.successors.insert(old, new);
         let cause = match member.stuck_in {
             Some(group) if member.responds && !member.is_dead => {
@@ -89,10 +103,6 @@ impl Cluster<'_> {
             None if !member.is_dead => "it is away, and another node wants to stop".to_owned(),
             _ => self.describe_silence(old),
         };
-        pass_on(&mut plan.lent_data, old, new);
-        if member.is_dead || member.stuck_in.is_some() {
-            plan.lent_data.remove(&old);
-        }
         record(plan, Some(format!("gives the data groups of node {old} to node {new}, because {cause}")))
     }
 
@@ -108,31 +118,41 @@ impl Cluster<'_> {
             };
             let mut plan = self.members.plan().clone();
             plan.successors.remove(&old);
+            if self.has_data(old) && plan.lent_data.values().any(|borrower| *borrower == new) {
+                redirect(&mut plan, new, old);
+            }
             record(plan, Some(text))
         }))
     }
 
-    /// A loan lasts until the groups are back, because the lender can stop again in between.
+    /// Ends the loans if no lender waits for its groups. They last until then, because it can stop again.
     pub(super) fn return_data(&self) -> Next {
         let plan = self.members.plan();
-        if self.is_leader_new || self.data_nodes.is_empty() || !plan.successors.is_empty() {
+        if plan.lent_data.is_empty() || self.is_leader_new || self.data_nodes.is_empty() {
             return None;
         }
-        first_step(plan.lent_data.iter().map(|(&old, &new)| {
+        let can_return = |(lender, borrower): &(&NodeId, &NodeId)| {
+            // A move that has begun turns around. Any other one ends first.
+            let is_moving = plan.successors.iter().eq([(*lender, *borrower)]);
+            self.has_data(**borrower)
+                && (is_moving || (plan.successors.is_empty() && !self.has_data(**lender)))
+        };
+        let mut loans = plan.lent_data.iter().filter(can_return).peekable();
+        if loans.peek().is_none() && plan.successors.is_empty() {
+            return record(Plan { lent_data: Default::default(), ..plan.clone() }, None);
+        }
+        first_step(loans.map(|(&lender, &borrower)| {
             let mut plan = plan.clone();
-            if self.has_data(old) || !self.has_data(new) || self.is_unfit(old) {
-                plan.lent_data.remove(&old);
-                return record(plan, None);
-            }
             // While another node is away, the lender may have to succeed that one.
             let fails = |it: &NodeId| !self.can_take_data(*it) || self.member(*it).stopped_since.is_some();
-            let needed = self.members.nodes().filter(|it| self.has_data(*it) && *it != new);
-            if let Some(node) = [old].into_iter().chain(needed).find(fails) {
+            let needed = self.members.nodes().filter(|it| self.has_data(*it) && *it != borrower);
+            if let Some(node) = [lender].into_iter().chain(needed).find(fails) {
                 return Some(Err(Wait::Recovery(node)));
             }
-            plan.successors.insert(new, old);
+            redirect(&mut plan, borrower, lender);
+            plan.successors.insert(borrower, lender);
             let text =
-                format!("gives node {old} its data groups back from node {new}, because it has returned");
+                format!("returns the data groups of node {lender} from node {borrower}, because it works");
             record(plan, Some(text))
         }))
     }
@@ -140,10 +160,10 @@ impl Cluster<'_> {
 
 // A data group.
 impl Cluster<'_> {
-    pub(super) fn hand_over(&self) -> Next {
+    pub(super) fn take_over(&self) -> Next {
         let (members, change) = (self.members, MembershipChange::new());
-        let Handover { old, new, address } =
-            self.wanted.handover.clone().filter(|it| members.contains(it.old))?;
+        let TakeOver { old, new, address } =
+            self.wanted.take_over.clone().filter(|it| members.contains(it.old))?;
         let voters = members.voters_and_pending();
         let prepare = |change| self.step(change, None, format!("prepares node {new} to replace node {old}"));
         let change = match members.contains(new) {

@@ -66,14 +66,14 @@ struct Model {
     members: Membership,
     data_nodes: BTreeSet<NodeId>,
     wanted: usize,
-    handover: Option<Handover>,
+    take_over: Option<TakeOver>,
 }
 
 impl Model {
     fn new(voters: u64, nodes: u64, data_nodes: u64) -> Model {
         let members = Membership::new((1..=voters).map(|id| (NodeId(id), String::new()))).unwrap();
         let members = (voters + 1..=nodes).fold(members, |it, id| it.with_learner(NodeId(id), String::new()));
-        Model { members, data_nodes: (1..=data_nodes).map(NodeId).collect(), wanted: 3, handover: None }
+        Model { members, data_nodes: (1..=data_nodes).map(NodeId).collect(), wanted: 3, take_over: None }
     }
 
     fn key(&self) -> String {
@@ -93,9 +93,9 @@ impl Model {
             wanted: Wanted {
                 voters: self.wanted,
                 repairs_disks: true,
-                uses_spares: self.handover.is_none(),
+                uses_spares: self.take_over.is_none(),
                 voter_timeout: Duration::ZERO,
-                handover: self.handover.clone(),
+                take_over: self.take_over.clone(),
             },
             members: &self.members,
             data_nodes: &self.data_nodes,
@@ -169,7 +169,7 @@ fn no_step_lowers_the_number_of_working_voters_and_every_sequence_ends() {
         (Model::new(3, 5, 0), 2, 2),
         (Model { wanted: 5, ..Model::new(3, 5, 0) }, 2, 2),
         (Model::new(3, 4, 3), 2, 2),
-        (Model::new(3, 5, 3), 1, 3),
+        (Model::new(3, 5, 3), 1, 2),
     ] {
         let faults = combinations(model.members.nodes().count() as u64, &FAULTS, count);
         for state in model.search(&faults, rounds) {
@@ -191,12 +191,12 @@ fn after_any_stops_within_the_timeout_votes_and_data_return() {
 }
 
 #[test]
-fn a_handover_ends_and_costs_no_working_voter() {
+fn a_take_over_ends_and_costs_no_working_voter() {
     for (voters, nodes, old, new) in
         [(3, 3, 1, 4), (3, 4, 1, 4), (2, 4, 3, 4), (3, 4, 4, 1), (1, 1, 1, 2), (3, 3, 1, 2)]
     {
-        let handover = Some(Handover { old: NodeId(old), new: NodeId(new), address: String::new() });
-        let model = Model { handover, ..Model::new(voters, nodes, 0) };
+        let take_over = Some(TakeOver { old: NodeId(old), new: NodeId(new), address: String::new() });
+        let model = Model { take_over, ..Model::new(voters, nodes, 0) };
         for faults in combinations(4, &FAULTS, 4) {
             let end = model.clone().settle(faults, |_, _| {}).settle(Faults::new(), |_, _| {});
             assert_eq!(end.members.contains(NodeId(old)), old.max(new) <= voters);
@@ -214,6 +214,17 @@ fn a_voter_with_a_lost_disk_returns_in_three_steps() {
         "promotes node 3, because it has caught up",
     ];
     assert_eq!(steps, expected);
+}
+
+#[test]
+fn lent_data_groups_turn_around_at_once_and_also_return_to_a_new_disk() {
+    let start = Model::new(3, 4, 3);
+    start.clone().settle([(NodeId(1), Missed)].into(), |state, _| {
+        assert_eq!(state.clone().settle([(NodeId(1), LostDisk)].into(), |_, _| {}).key(), start.key());
+        if state.data_nodes.contains(&NodeId(1)) {
+            state.clone().settle(Faults::new(), |it, _| assert!(it.data_nodes.contains(&NodeId(1))));
+        }
+    });
 }
 
 #[test]

@@ -33,6 +33,7 @@ impl Protocol {
             Amendment::EndFirstLayout if self.log.last().index < term_start => {
                 now.end_of_first_layout().ok_or(ChangeError::NotReady)?
             }
+            // All further kinds need a final membership.
             _ if !self.is_membership_final() => return Err(ChangeError::InProgress),
             Amendment::Incarnations => self.with_known_incarnations(now.clone()),
             Amendment::ForgetDisk(node) if !now.is_voter(node) && self.has_lost_disk(node) => {
@@ -44,6 +45,7 @@ impl Protocol {
             }
             Amendment::Version(version) if version > now.version() => now.clone().with_version(version),
             Amendment::Decision(decision) => now.clone().with_decision(Some(&decision)),
+            // The condition of its kind does not hold.
             _ => return Err(ChangeError::NotReady),
         };
         let id = self.append_own(Payload::Membership(Box::new(self.with_size(next))));

@@ -40,7 +40,7 @@ impl Protocol {
         match &leadership.transfer {
             // thesis §3.10: a leader accepts no proposals during a leadership transfer.
             Some(transfer) => Err(Some(transfer.to)),
-            // This leader transfers leadership as soon as it can (see `readiness.rs`).
+            // This leader transfers leadership as soon as it can.
             None if !self.can_serve() => Err(None),
             None if self.skip.is_some() => Err(None),
             // This leader is leaving, and would not apply the commands.
