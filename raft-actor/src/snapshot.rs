@@ -32,8 +32,8 @@ pub struct SnapshotMeta {
 }
 
 /// How many terms and log entries a restored cluster skips without a usable clock (see
-/// `core/protocol/additions/skip.rs`). Release 9cbe1214 always adds these numbers to the position of the
-/// backup.
+/// `core/protocol/additions/terms_after_restore.rs`). Release 9cbe1214 always adds these numbers to the
+/// position of the backup.
 pub(crate) const TERMS_SKIPPED: u64 = 1_000_000;
 pub(crate) const ENTRIES_SKIPPED: u64 = 1_000_000_000;
 

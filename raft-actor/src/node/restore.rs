@@ -4,7 +4,7 @@
 //! it stores the term of the snapshot. From then on, it starts like a node that has received the snapshot
 //! from a leader, and crashed before it could shorten its log. So the normal start completes the rest.
 //! The first leader then skips the terms and indexes of the old cluster (see
-//! `core/protocol/additions/skip.rs`).
+//! `core/protocol/additions/terms_after_restore.rs`).
 //!
 //! If the node crashes between these two steps, its log is still empty. It does not start without the backup
 //! then, because a snapshot without a log looks like a lost log.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{membership_entry::Amendment, state::Protocol};
+use super::{membership_checks::Amendment, state::Protocol};
 use crate::{
     core::Effect,
     extensions::Extensions,

@@ -19,8 +19,8 @@ mod commit;
 mod election;
 #[path = "paper/log.rs"]
 mod log;
-#[path = "paper/membership_entry.rs"]
-mod membership_entry;
+#[path = "paper/membership_checks.rs"]
+mod membership_checks;
 #[path = "paper/progress.rs"]
 mod progress;
 #[path = "paper/reads.rs"]
@@ -36,50 +36,50 @@ mod transfer;
 
 #[path = "additions/apply_failures.rs"]
 mod apply_failures;
+#[path = "additions/apply_stalls.rs"]
+mod apply_stalls;
 #[path = "additions/bootstrap.rs"]
 mod bootstrap;
+#[path = "additions/cache_eviction.rs"]
+mod cache_eviction;
+#[path = "additions/catch_up_retention.rs"]
+mod catch_up_retention;
 #[path = "additions/cluster_time.rs"]
 mod cluster_time;
-#[path = "additions/eligibility.rs"]
-mod eligibility;
-#[path = "additions/eviction.rs"]
-mod eviction;
+#[path = "additions/deferred_snapshots.rs"]
+mod deferred_snapshots;
 #[path = "additions/failure_reports.rs"]
 mod failure_reports;
+#[path = "additions/full_disks.rs"]
+mod full_disks;
 #[path = "additions/healing.rs"]
 mod healing;
-#[path = "additions/housekeeping.rs"]
-mod housekeeping;
 #[path = "additions/identity.rs"]
 mod identity;
 #[path = "additions/leader_first.rs"]
 mod leader_first;
 #[path = "additions/lost_disks.rs"]
 mod lost_disks;
+#[path = "additions/priorities_and_witnesses.rs"]
+mod priorities_and_witnesses;
 #[path = "additions/readiness.rs"]
 mod readiness;
 #[path = "additions/restart.rs"]
 mod restart;
-#[path = "additions/retention.rs"]
-mod retention;
-#[path = "additions/size.rs"]
-mod size;
-#[path = "additions/skip.rs"]
-mod skip;
 #[path = "additions/skip_decisions.rs"]
 mod skip_decisions;
 #[path = "additions/slow_disks.rs"]
 mod slow_disks;
-#[path = "additions/space.rs"]
-mod space;
-#[path = "additions/stalls.rs"]
-mod stalls;
-#[path = "additions/trailing.rs"]
-mod trailing;
+#[path = "additions/terms_after_restore.rs"]
+mod terms_after_restore;
+#[path = "additions/trailing_entries.rs"]
+mod trailing_entries;
+#[path = "additions/voter_count.rs"]
+mod voter_count;
 
 pub use self::step::TERM_JUMP_MAX;
 pub(super) use self::{actions::Action, state::Protocol, view::Follower};
 pub(crate) use self::{
     restart::{Contradiction, Obstacle},
-    skip::{TICK, counter_floor, first_term},
+    terms_after_restore::{TICK, counter_floor, first_term},
 };

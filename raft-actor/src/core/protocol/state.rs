@@ -6,8 +6,8 @@ use std::{
 };
 
 use super::{
-    apply_failures::Failures, cluster_time::ClusterClock, failure_reports::Reported, healing::Damage,
-    leader_first::LeaderFirst, log::Log, progress::Progress, space::Space, trailing::Trailing,
+    apply_failures::Failures, cluster_time::ClusterClock, failure_reports::Reported, full_disks::Space,
+    healing::Damage, leader_first::LeaderFirst, log::Log, progress::Progress, trailing_entries::Trailing,
 };
 use crate::{
     config::Config,
@@ -79,7 +79,7 @@ pub(crate) struct Protocol {
     pub(super) leader_first: LeaderFirst,
     pub(super) reported: Reported,
     /// Set until a restored or recovered cluster has skipped the log indexes of its predecessor.
-    pub(super) skip: Option<super::skip::Skip>,
+    pub(super) skip: Option<super::terms_after_restore::Skip>,
 
     /// The effects of the current step.
     pub(super) effects: Effects,

@@ -62,7 +62,7 @@
 
 use super::{
     apply_failures::end_of,
-    membership_entry::Amendment,
+    membership_checks::Amendment,
     progress::Progress,
     state::{Protocol, RoleState},
 };

@@ -19,7 +19,7 @@
 use std::time::Duration;
 
 use super::{
-    membership_entry::Amendment,
+    membership_checks::Amendment,
     progress::{Progress, SnapshotTransfer},
     state::Protocol,
 };

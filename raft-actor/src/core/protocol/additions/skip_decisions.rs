@@ -7,7 +7,7 @@
 //! entry of its own, and then the skip can never be committed.
 
 use super::{
-    membership_entry::Amendment,
+    membership_checks::Amendment,
     state::{PendingChange, Protocol},
 };
 use crate::{

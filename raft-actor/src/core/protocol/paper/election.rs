@@ -14,7 +14,7 @@ use std::{mem, time::Duration};
 
 use super::{
     cluster_time::ClusterClock,
-    membership_entry::Amendment,
+    membership_checks::Amendment,
     progress::Progress,
     state::{LeaderReads, Leadership, Protocol, RoleState, Votes},
 };

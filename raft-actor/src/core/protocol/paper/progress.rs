@@ -7,7 +7,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use super::{failure_reports::Report, retention::Retention};
+use super::{catch_up_retention::Retention, failure_reports::Report};
 use crate::{
     config::Config,
     entry::SnapshotMeta,

@@ -15,7 +15,7 @@
 use std::mem;
 
 use super::{
-    membership_entry::Amendment,
+    membership_checks::Amendment,
     progress::Progress,
     state::{PendingChange, Protocol, RemovedPeer, RoleState},
 };
