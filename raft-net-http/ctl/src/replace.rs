@@ -105,8 +105,13 @@ fn check_spares(operator: &Operator, old: NodeId, new: NodeId) -> Result<bool, S
     // The command reports a cluster that does not respond later, with more detail.
     let of_all = operator.groups_health().ok().flatten().map(|(_, health)| health);
     let health = of_all.or_else(|| Some(operator.cluster_health().ok()?.1)).unwrap_or_default();
-    let successor = health.successors.get(&old).or(health.lent_data.get(&old));
-    if let Some(other) = successor.filter(|other| **other != new) {
+    if let Some(other) = health.lent_data.get(&old).filter(|other| **other != new) {
+        return Err(format!(
+            "node {old} has lent its data groups to node {other}; wait until they are back, or run `raftctl \
+             shard drain {old}` if node {old} is gone"
+        ));
+    }
+    if let Some(other) = health.successors.get(&old).filter(|other| **other != new) {
         return Err(format!(
             "node {other} is already taking over the data groups of node {old}; run `raftctl shard drain \
              {old}` instead"

@@ -113,7 +113,7 @@ impl Judged {
         for (node, spare) in &self.health.lent_data {
             writeln!(
                 out,
-                "Node {node} has lent its data groups to node {spare}. They return once it works."
+                "Node {node} has lent its data groups to node {spare}. They return once all nodes work."
             )?;
         }
         for (voter, spare) in &self.health.stand_ins {

@@ -153,6 +153,8 @@ fn uses_spares(view: &Protocol) -> bool {
 fn may_change_roles(view: &Protocol) -> bool {
     let members = view.membership();
     uses_spares(view)
+        || !members.plan().stand_ins.is_empty()
+        || !members.plan().lent_data.is_empty()
         || !members.pending_promotions().is_empty()
         || members.nodes().any(|node| view.has_lost_disk(node))
 }

@@ -36,7 +36,7 @@ pub(super) fn next_change(cluster: &Cluster) -> Next {
             cluster.end_succession(),
             cluster.return_data(),
         ]),
-        false => cluster.take_over(),
+        false => first_step([cluster.end_loans(), cluster.take_over()]),
     };
     // Otherwise, the change would not commit, and the cluster could not recover without the spare.
     let can_commit = || cluster.members.has_quorum(|node| cluster.member(node).makes_progress);

@@ -51,11 +51,11 @@ impl Cluster<'_> {
         self.step(MembershipChange::new().promote(new).demote(old), Some(plan), text)
     }
 
-    /// Lets the borrowers keep the votes and the data groups of dead lenders.
+    /// Lets the borrowers keep the votes and the data groups of dead lenders, or all once spares are off.
     pub(super) fn end_loans(&self) -> Next {
         let mut plan = self.members.plan().clone();
         for loans in [&mut plan.stand_ins, &mut plan.lent_data] {
-            loans.retain(|lender, _| !self.member(*lender).is_dead);
+            loans.retain(|lender, _| self.wanted.uses_spares && !self.member(*lender).is_dead);
         }
         if plan == *self.members.plan() { None } else { record(plan, None) }
     }

@@ -169,7 +169,7 @@ fn no_step_lowers_the_number_of_working_voters_and_every_sequence_ends() {
         (Model::new(3, 5, 0), 2, 2),
         (Model { wanted: 5, ..Model::new(3, 5, 0) }, 2, 2),
         (Model::new(3, 4, 3), 2, 2),
-        (Model::new(3, 5, 3), 1, 2),
+        (Model::new(3, 5, 3), 1, 3),
     ] {
         let faults = combinations(model.members.nodes().count() as u64, &FAULTS, count);
         for state in model.search(&faults, rounds) {
@@ -225,6 +225,15 @@ fn lent_data_groups_turn_around_at_once_and_also_return_to_a_new_disk() {
             state.clone().settle(Faults::new(), |it, _| assert!(it.data_nodes.contains(&NodeId(1))));
         }
     });
+}
+
+#[test]
+fn the_loans_end_when_spares_are_turned_off() {
+    let model = Model::new(3, 4, 3).settle([(NodeId(1), Missed), (NodeId(2), Stops)].into(), |_, _| {});
+    let mut cluster = model.cluster(&Faults::new()).unwrap();
+    cluster.wanted.uses_spares = false;
+    let empty = Some(Default::default());
+    assert!(matches!(next_change(&cluster), Some(Ok(Action::Change { plan, .. })) if plan == empty));
 }
 
 #[test]
