@@ -110,6 +110,16 @@ fn a_committed_hold_keeps_its_command_from_the_state_machine_until_the_next_lead
 }
 
 #[test]
+fn a_node_passes_a_skipped_command_only_once_the_decision_is_on_its_disk() {
+    let mut raft = follower();
+    let skip = Entry::new(id(4), Payload::Membership(decided(Verdict::Skipped).into()));
+    receive(&mut raft, Message::AppendEntries(append(vec![skip], 4)));
+    assert_eq!(raft.last_applicable(), LogIndex(1));
+    flush(&mut raft);
+    assert_eq!(raft.last_applicable(), LogIndex(u64::MAX));
+}
+
+#[test]
 fn a_removed_node_applies_no_later_command() {
     let mut raft = follower();
     let others = Membership::new((2..=3).map(|node| (NodeId(node), format!("node-{node}")))).unwrap();

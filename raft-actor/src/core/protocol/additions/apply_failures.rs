@@ -131,7 +131,9 @@ impl Protocol {
                 Verdict::Held => later.first().map_or(LogIndex(u64::MAX), |next| next.at),
                 Verdict::Released | Verdict::Skipped => at,
             };
-            if final_at > self.commit_index || self.has_lost_state || self.snapshots.restoring.is_some() {
+            // A restart commits the last applied entry, and would apply the command without its decision.
+            let durable = self.commit_index.min(self.log.flushed());
+            if final_at > durable || self.has_lost_state || self.snapshots.restoring.is_some() {
                 return;
             }
             if decision.verdict == Verdict::Skipped && !self.is_witness() {
