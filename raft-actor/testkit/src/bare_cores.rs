@@ -92,6 +92,8 @@ pub struct BareCores {
     /// The version of the application on each node when it starts next. Nodes that are not listed have
     /// version 1.
     pub versions: BTreeMap<NodeId, u32>,
+    /// Nodes whose log finishes no write or purge.
+    pub hanging_logs: BTreeSet<NodeId>,
     configs: BTreeMap<NodeId, Config>,
     base: Membership,
     cut: BTreeSet<(NodeId, NodeId)>,
@@ -132,6 +134,7 @@ impl BareCores {
             seeds,
             joined: BTreeSet::new(),
             stalled: BTreeSet::new(),
+            hanging_logs: BTreeSet::new(),
             committed_at: Vec::new(),
             invariants: Invariants::default(),
         };
@@ -386,7 +389,7 @@ impl BareCores {
     /// Flushes the oldest pending write or purge of a running node. Returns false if there is none.
     pub fn flush(&mut self, id: NodeId) -> Result<bool, Violation> {
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.raft.is_some()) else { return Ok(false) };
-        if node.unflushed.is_empty() {
+        if node.unflushed.is_empty() || self.hanging_logs.contains(&id) {
             return Ok(false);
         }
         let node = Rc::make_mut(node);

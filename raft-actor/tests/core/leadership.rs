@@ -1,4 +1,4 @@
-//! Searches all combinations of handicaps on three cores.
+//! Where the leadership goes among three cores with handicaps.
 
 use std::time::Duration;
 
@@ -35,5 +35,20 @@ fn the_leadership_comes_to_rest_on_a_node_without_a_handicap_if_there_is_one() {
                 assert!(later.is_some_and(|(id, _)| able.contains(&id)), "{members}: {states:?}");
             }
         }
+    }
+}
+
+#[test]
+fn a_leader_whose_purge_lacks_space_leaves_only_if_the_others_can_elect_a_leader() {
+    let script = "> cluster 3 trailing_entries=0; campaign n1; pass 1s; propose n1 a; pass 1s\n\
+                  > snapshot n1; store n1; frame The purge waits.";
+    for (full, leader) in [(&[1][..], 2), (&[1, 3], 1)] {
+        let mut cores = frames("start", script).unwrap().remove(0).cores;
+        for node in full {
+            cores.hanging_logs.insert(NodeId(*node));
+            cores.input(NodeId(*node), Input::LogFull { is_full: true }).unwrap();
+        }
+        cores.pass(Duration::from_secs(6)).unwrap();
+        assert_eq!(cores.leader().map(|it| it.id()), Some(NodeId(leader)), "{full:?}");
     }
 }

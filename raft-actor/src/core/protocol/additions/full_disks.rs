@@ -15,7 +15,7 @@ use std::time::Duration;
 use super::state::{Protocol, Snapshots};
 use crate::{
     core::{Effect, Input},
-    types::Time,
+    types::{LogId, Time},
 };
 
 /// The log takes space in whole files. This many bytes, or half of the free space, may go at any time.
@@ -30,6 +30,8 @@ const RETRY_DOUBLINGS_MAX: u32 = 6;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Space {
     log_full_since: Option<Time>,
+    /// The last entry of a purge that the storage has not finished. Later writes wait for it.
+    pub(super) purging: Option<LogId>,
     /// The latest report.
     free_bytes: u64,
     log_bytes: u64,

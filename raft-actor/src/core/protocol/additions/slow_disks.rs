@@ -49,12 +49,18 @@ impl Protocol {
         })
     }
 
-    /// Returns whether another leader would do better because of this node's disk. A transfer needs no write
-    /// on that disk.
+    /// Returns whether the next leader would need this node's vote, which can't be stored before a purge.
+    /// The group would then have no leader, and reads would fail, too.
+    fn would_block_election(&self) -> bool {
+        let can_vote = |node| self.responds(node) && self.follower(node).is_some_and(|it| !it.is_blocked);
+        self.space.purging.is_some() && !self.membership().has_quorum(can_vote)
+    }
+
+    /// Returns whether another leader would do better because of this node's disk.
     pub(crate) fn is_held_up_by_disk(&self) -> bool {
         // If only a purge has found no space, no quorum ever gets ahead, because the leader accepts nothing.
         // Neither does one that needs a voter for which this leader can't write a snapshot.
         let is_stuck = (self.log.is_idle() || self.owes_snapshot()) && self.stays_full(self.now);
-        self.disk_is_behind_quorum() || is_stuck
+        self.disk_is_behind_quorum() || (is_stuck && !self.would_block_election())
     }
 }

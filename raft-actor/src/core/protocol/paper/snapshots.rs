@@ -210,6 +210,7 @@ impl Protocol {
         {
             let through = LogId::new(term, index);
             self.log.purge(through);
+            self.space.purging = Some(through);
             self.effects.push(Effect::Purge { through });
         }
         let peers = || self.leadership().into_iter().flat_map(|leadership| leadership.peers.values());
@@ -440,6 +441,7 @@ impl Protocol {
     }
 
     pub(super) fn log_purged(&mut self, through: LogId) {
+        self.space.purging.take_if(|last| last.index <= through.index);
         if self.snapshots.restoring.as_ref().is_some_and(|snapshot| snapshot.last == through) {
             self.finish_install();
         }
