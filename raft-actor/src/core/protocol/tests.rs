@@ -120,6 +120,19 @@ fn a_node_passes_a_skipped_command_only_once_the_decision_is_on_its_disk() {
 }
 
 #[test]
+fn a_node_that_waits_for_the_flush_of_a_skip_asks_for_no_snapshot_after_it() {
+    let mut raft = follower();
+    let (time, reason) = (ClusterTime(0), String::new());
+    raft.apply_failed(ApplyFailure { entry: id(2), time, command: Some(7), reason });
+    raft.state_rebuilt(false);
+    let skip = Entry::new(id(4), Payload::Membership(decided(Verdict::Skipped).into()));
+    receive(&mut raft, Message::AppendEntries(append(vec![skip], 4)));
+    assert_eq!(raft.readiness().needs_snapshot, Some(LogIndex(2)));
+    flush(&mut raft);
+    assert_eq!(raft.readiness().needs_snapshot, None);
+}
+
+#[test]
 fn a_removed_node_applies_no_later_command() {
     let mut raft = follower();
     let others = Membership::new((2..=3).map(|node| (NodeId(node), format!("node-{node}")))).unwrap();

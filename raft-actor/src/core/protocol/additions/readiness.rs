@@ -150,7 +150,8 @@ impl Protocol {
     fn needed_snapshot(&self) -> Option<LogIndex> {
         let needed = self.end_of_missing_state().or_else(|| self.unreadable_next())?;
         // The leader ignores a request for a skipped entry, because the skip usually ends the wait.
-        Some(self.skip_of(needed).map_or(needed, |decision| decision.at))
+        let skip = self.skip_of(needed).filter(|decision| decision.at <= self.log.flushed());
+        Some(skip.map_or(needed, |decision| decision.at))
     }
 
     /// Sends a snapshot to a peer that has lost its state, but not its log.

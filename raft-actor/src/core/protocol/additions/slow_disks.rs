@@ -52,7 +52,9 @@ impl Protocol {
     /// Returns whether the next leader would need this node's vote, which can't be stored before a purge.
     /// The group would then have no leader, and reads would fail, too.
     fn would_block_election(&self) -> bool {
-        let can_vote = |node| self.responds(node) && self.follower(node).is_some_and(|it| !it.is_blocked);
+        let can_vote = |node| {
+            self.responds(node) && self.follower(node).is_some_and(|it| it.is_intact && !it.is_blocked)
+        };
         self.space.purging.is_some() && !self.membership().has_quorum(can_vote)
     }
 
