@@ -193,6 +193,8 @@ enum Mode {
     Close,
     /// The responses to writes and queries look like those of an application's own handlers.
     OwnRoutes,
+    /// Delays every response.
+    Busy,
 }
 
 #[derive(Default)]
@@ -212,7 +214,7 @@ async fn serve(mode: Mode, body_bytes_max: usize) -> (Server, Arc<Mutex<Traffic>
             traffic.batches += usize::from(is_batch);
             traffic.singles += usize::from(!is_batch);
             let is_own = matches!(traffic.mode, Mode::OwnRoutes) && !request.path().ends_with("session");
-            let mode = if is_batch || is_own || matches!(traffic.mode, Mode::FailAll) {
+            let mode = if is_batch || is_own || matches!(traffic.mode, Mode::FailAll | Mode::Busy) {
                 traffic.mode
             } else {
                 Mode::Pass
@@ -227,6 +229,10 @@ async fn serve(mode: Mode, body_bytes_max: usize) -> (Server, Arc<Mutex<Traffic>
                 async move |response: actix_web::Result<actix_web::dev::ServiceResponse>| {
                     let mut replacement = match mode {
                         Mode::Pass | Mode::OldNode => return response,
+                        Mode::Busy => {
+                            sleep(Duration::from_millis(250)).await;
+                            return response;
+                        }
                         Mode::OwnRoutes => {
                             let mut response = response?;
                             response.headers_mut().remove("raft-batches");
@@ -374,13 +380,13 @@ async fn only_the_node_that_announces_batches_gets_them() {
 }
 
 #[tokio::test]
-async fn the_first_calls_of_a_client_share_requests() {
-    let (server, traffic) = serve(Mode::Pass, 1 << 20).await;
-    // On a busy machine, the first response can take longer than the other calls wait for it.
+async fn the_first_calls_of_a_client_share_requests_even_if_the_node_is_busy() {
+    let (server, traffic) = serve(Mode::Busy, 1 << 20).await;
+    // On an overloaded machine, the first response can take longer than all other calls wait for it.
     let first_calls = async {
         while traffic.lock().unwrap().batches == 0 {
             let client: Client<Letters> = connect([server.address()], patient()).await.unwrap();
-            join_all((0..20).map(|_| client.write(word(1)).map(Result::unwrap))).await;
+            join_all((0..200).map(|_| client.write(word(1)).map(Result::unwrap))).await;
         }
     };
     timeout(PATIENCE, first_calls).await.unwrap();

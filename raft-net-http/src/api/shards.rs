@@ -12,8 +12,8 @@ use raft_actor_protocol::{
     ApiError,
     error::ErrorKind,
     requests::{
-        CLUSTER_HEADER, FIND_SHARD_PATH, GIVE_UP_PATH, INSTALL_SHARD_PATH, OPEN_SHARD_PATH, SESSION_PATH,
-        SHARD_COUNT_PATH, SHARD_HEADER, SHARDS_PATH,
+        CLUSTER_HEADER, FIND_SHARD_PATH, GIVE_UP_PATH, INSTALL_SHARD_PATH, LEADER_HEADER, OPEN_SHARD_PATH,
+        SESSION_PATH, SHARD_COUNT_PATH, SHARD_HEADER, SHARDS_PATH,
     },
 };
 use serde::Deserialize;
@@ -172,7 +172,12 @@ async fn open_session<S: Sharded>(
     let (format, shard) = shared.check(&request)?;
     let (shard, open) = (shard.ok_or_else(ApiError::shard_required)?, open_request(format, &request, body)?);
     let open = limits_max.per_shard(shared.node.shard_count().await?).open_command(open).map_err(invalid)?;
-    session_answer(format, shared.cluster_id, shared.node.write_to(shard, open).await)
+    let mut response = session_answer(format, shared.cluster_id, shared.node.write_to(shard, open).await)?;
+    // So the writes that wait for this session need no forwarding.
+    if let Some(leader) = shared.node.leader_of(shard) {
+        response.headers_mut().insert(HeaderName::from_static(LEADER_HEADER), leader.0.into());
+    }
+    Ok(response)
 }
 
 async fn count<S: Sharded>(shared: Data<S>, request: HttpRequest, _: Body) -> Answer {

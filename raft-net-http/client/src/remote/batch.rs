@@ -67,9 +67,17 @@ pub(super) async fn accepts_batches(node: &RemoteNode, path: &str, encoding: Enc
 }
 
 impl Batch {
+    /// Calls `answered` when the response begins, or the request fails.
+    ///
     /// Calls `refused` before the callers learn of a refusal, so that their retries avoid the next one.
-    pub(super) async fn send(mut self, node: &RemoteNode, path: &str, refused: impl Fn(Refusal)) {
-        let Some(delivery) = self.exchange(node, path, refused).await else { return };
+    pub(super) async fn send(
+        mut self,
+        node: &RemoteNode,
+        path: &str,
+        answered: impl FnOnce(),
+        refused: impl Fn(Refusal),
+    ) {
+        let Some(delivery) = self.exchange(node, path, answered, refused).await else { return };
         for caller in self.callers.into_iter().flatten() {
             caller.deliver(delivery.clone());
         }
@@ -80,11 +88,14 @@ impl Batch {
         &mut self,
         node: &RemoteNode,
         path: &str,
+        answered: impl FnOnce(),
         refused: impl Fn(Refusal),
     ) -> Option<Delivery> {
         let format = content_type(self.encoding);
         let request = node.post(path, node.headers(), format, mem::take(&mut self.body).into());
-        let response = match self.while_awaited(request).await? {
+        let response = self.while_awaited(request).await;
+        answered();
+        let response = match response? {
             Ok(response) => response,
             Err(failure) => {
                 // A proxy can also refuse a request by closing the connection.

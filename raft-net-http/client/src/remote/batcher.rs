@@ -1,7 +1,7 @@
 //! Decides which concurrent calls to a node share a request, and when it leaves.
 
 use std::{
-    collections::{HashMap, hash_map::Entry},
+    collections::{HashMap, VecDeque, hash_map::Entry},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -26,9 +26,14 @@ use super::{
 };
 
 /// A batch leaves at once if it has this many items for each batch in flight. Otherwise, it leaves when one
-/// of them ends, or [`INTERVAL`] after the last one. So batches grow, but stalled ones block nothing.
+/// of them ends, or an interval after the last one. So batches grow, but stalled ones block nothing.
 const ITEMS_PER_OPEN_BATCH: usize = 16;
 const INTERVAL: Duration = Duration::from_millis(1);
+
+/// The interval grows with the node's delay, so that about this many batches await their first result. Each
+/// needs a connection. With a fixed interval, a slow node would get more of them, and become slower still.
+const UNANSWERED_BATCHES: u32 = 4;
+const INTERVAL_MAX: Duration = Duration::from_millis(50);
 
 /// A batch of this size takes no further item. It is far below the default limits of servers and proxies.
 const BATCH_BYTES: usize = 64 << 10;
@@ -57,7 +62,18 @@ struct State {
     batch_bytes: usize,
     /// `None` once that batch has ended.
     last_sent: Option<Instant>,
+    /// When each batch has left, after the last one with a response. Earlier ones wait only for their items.
+    unanswered: VecDeque<Instant>,
     last_refused: Option<Instant>,
+}
+
+impl State {
+    /// Returns how long the next batch can still grow.
+    fn time_left(&self, now: Instant) -> Duration {
+        let delay = self.unanswered.front().map_or(Duration::ZERO, |sent| now - *sent);
+        let interval = (delay / UNANSWERED_BATCHES).clamp(INTERVAL, INTERVAL_MAX);
+        self.last_sent.map_or(Duration::ZERO, |sent| sent + interval - now)
+    }
 }
 
 struct Queued {
@@ -71,6 +87,7 @@ impl Batcher {
             queues: HashMap::new(),
             batch_bytes: BATCH_BYTES,
             last_sent: None,
+            unanswered: VecDeque::new(),
             last_refused: None,
         });
         let (support, calls, batches, batch_ended) = Default::default();
@@ -117,7 +134,7 @@ impl Batcher {
     }
 
     async fn probe(self: Arc<Self>, node: RemoteNode, encoding: Encoding) {
-        if self.support.is_announced().await
+        if self.support.is_announced().await == Some(true)
             && timeout(PROBE_INTERVAL, accepts_batches(&node, self.path, encoding)).await == Ok(true)
         {
             self.lock().last_refused = None;
@@ -133,7 +150,7 @@ impl Batcher {
                 Refusal::Other => state.last_refused = Some(Instant::now()),
             }
         };
-        batch.send(&node, self.path, refused).await;
+        batch.send(&node, self.path, || self.lock().unanswered.retain(|it| *it > sent), refused).await;
         drop(in_flight);
         self.lock().last_sent.take_if(|last| *last == sent);
         self.batch_ended.notify_waiters();
@@ -154,7 +171,7 @@ struct Flush {
 impl Flush {
     async fn run(mut self, node: Arc<RemoteNode>, encoding: Encoding) {
         self.gather().await;
-        if !self.batcher.support.is_announced().await {
+        if !self.await_support().await {
             return self.take().into_iter().for_each(|it| it.caller.deliver(Delivery::SendAlone));
         }
         let queue = self.take();
@@ -173,7 +190,25 @@ impl Flush {
                 }
             }
             let sent = *batcher.lock().last_sent.insert(Instant::now());
+            batcher.lock().unanswered.push_back(sent);
             tokio::spawn(batcher.clone().send(node.clone(), batch, sent, Counted::new(&batcher.batches)));
+        }
+    }
+
+    /// Returns whether the route accepts batches. Until its first response, a doubling number of calls leaves
+    /// alone. A connection for every call would overwhelm a node that is only busy.
+    async fn await_support(&self) -> bool {
+        let mut count = 1;
+        loop {
+            if let Some(is_announced) = self.batcher.support.is_announced().await {
+                return is_announced;
+            }
+            count *= 2;
+            let newest = match self.batcher.lock().queues.get_mut(&Handle::current().id()) {
+                Some(queue) if queue.len() > count => queue.split_off(queue.len() - count),
+                _ => return false,
+            };
+            newest.into_iter().for_each(|it| it.caller.deliver(Delivery::SendAlone));
         }
     }
 
@@ -181,8 +216,7 @@ impl Flush {
         let Batcher { items_max, batches, batch_ended, .. } = &*self.batcher;
         self.let_callers_run().await;
         let batch_ended = batch_ended.notified();
-        let time_left =
-            INTERVAL.saturating_sub(self.batcher.lock().last_sent.map_or(INTERVAL, |it| it.elapsed()));
+        let time_left = self.batcher.lock().time_left(Instant::now());
         let wanted = (batches.load(Relaxed) * ITEMS_PER_OPEN_BATCH).min(*items_max);
         if self.queued() < wanted && !time_left.is_zero() {
             let _ = timeout(time_left, batch_ended).await;
@@ -231,5 +265,24 @@ impl Counted {
 impl Drop for Counted {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_is_a_second_late_gets_dozens_of_batches_instead_of_a_thousand() {
+        let (batcher, start) = (Batcher::new("/", 1), Instant::now());
+        let mut state = batcher.lock();
+        for now in (0..1000).map(|it| start + INTERVAL * it) {
+            if state.time_left(now).is_zero() {
+                state.last_sent = Some(now);
+                state.unanswered.push_back(now);
+            }
+        }
+        assert!((20..60).contains(&state.unanswered.len()), "{}", state.unanswered.len());
+        assert_eq!(state.unanswered[3], start + INTERVAL * 3);
     }
 }

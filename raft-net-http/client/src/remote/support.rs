@@ -3,21 +3,21 @@
 //! The client cannot simply try one. An application's own handler for the same path could ignore the content
 //! type, and take the batch for a command.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use hyper::{Response, StatusCode, body::Incoming};
 use raft_actor_protocol::internal::batch::BATCHES_HEADER;
 use tokio::{sync::watch, time::timeout};
 
-/// How long calls wait for the response to the first one. It may belong to a group without a leader.
+/// How long calls wait for the responses to earlier ones, which may belong to a group without a leader.
 const WAIT_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Default, PartialEq)]
 enum State {
     #[default]
     Unknown,
-    /// A single request has left at this time.
-    Awaited(Instant),
+    /// A single request has left.
+    Awaited,
     Announced,
     Missing,
 }
@@ -31,25 +31,19 @@ impl Support {
         let state = *self.0.borrow();
         match state {
             State::Unknown => {
-                self.update(
-                    |state| if state == State::Unknown { State::Awaited(Instant::now()) } else { state },
-                );
+                self.update(|state| if state == State::Unknown { State::Awaited } else { state });
                 false
             }
-            State::Awaited(since) => since.elapsed() < WAIT_MAX,
-            State::Announced => true,
+            State::Awaited | State::Announced => true,
             State::Missing => false,
         }
     }
 
-    /// Waits for an awaited response, and returns whether the route accepts batches.
-    pub(super) async fn is_announced(&self) -> bool {
+    /// Returns whether the route accepts batches, or `None` if no awaited response arrives in time.
+    pub(super) async fn is_announced(&self) -> Option<bool> {
         let mut states = self.0.subscribe();
-        let state = *states.borrow_and_update();
-        if let State::Awaited(since) = state {
-            let _ = timeout(WAIT_MAX.saturating_sub(since.elapsed()), states.changed()).await;
-        }
-        *self.0.borrow() == State::Announced
+        let state = *timeout(WAIT_MAX, states.wait_for(|state| *state != State::Awaited)).await.ok()?.ok()?;
+        Some(state == State::Announced)
     }
 
     /// `response` is `None` if the connection has failed. Another build of the node may respond next.
@@ -58,7 +52,7 @@ impl Support {
             Some(response) if response.headers().contains_key(BATCHES_HEADER) => State::Announced,
             Some(response) if response.status() == StatusCode::OK => State::Missing,
             // The error of a proxy says nothing about the route.
-            Some(_) if !matches!(state, State::Awaited(_)) => state,
+            Some(_) if state != State::Awaited => state,
             _ => State::Unknown,
         });
     }
