@@ -6,7 +6,10 @@ use std::{
 };
 
 use clap::ArgMatches;
-use raft_actor::types::{GroupId, NodeId};
+use raft_actor::{
+    shards::MAP_GROUP,
+    types::{GroupId, NodeId},
+};
 use raft_actor_client::{Cluster, Operator, changes::LeaderChanged, groups::count_of_groups};
 
 use crate::{Failure, flags::group, groups::change_each, status::print_json};
@@ -39,7 +42,10 @@ pub(crate) fn balance(
     };
     let groups =
         overview.groups.iter().filter_map(|(id, group)| Some((*id, (group.leader?, candidates(group)))));
-    let moved = change_each(operator, &plan(&groups.collect()), |operator, to| {
+    let mut groups = BTreeMap::from_iter(groups);
+    // The shard map has no load. If it counted, its leader could idle while another node leads two groups.
+    groups.retain(|id, _| *id != MAP_GROUP || operator.shard_map().is_err());
+    let moved = change_each(operator, &plan(&groups), |operator, to| {
         Ok(LeaderChanged { leader: operator.move_leader(Some(*to))? })
     })?;
     match moved.len() {

@@ -85,9 +85,9 @@ impl Layout {
         counts().max() <= counts().min().map(|fewest| fewest + 1)
     }
 
-    /// Returns the groups that need another leader for an even spread.
+    /// Returns the data groups that need another leader for an even spread.
     pub(super) fn leader_transfers(&self) -> BTreeMap<GroupId, NodeId> {
-        let groups = self.groups.iter().filter_map(|(id, group)| Some((*id, group.leadership.clone()?)));
+        let groups = self.data_groups().filter_map(|(id, group)| Some((id, group.leadership.clone()?)));
         crate::leader::plan(&groups.collect())
     }
 }

@@ -361,7 +361,8 @@ impl Target<'_> {
         self.nodes.iter().map(|node| (*node, load(node))).collect()
     }
 
-    /// Starts groups until each node can have the same number of replicas, or can lead a group.
+    /// Starts groups until each node can lead one, because a leader has about twice the work of a follower.
+    /// While every node has all the data, more groups would only make the batches smaller.
     fn start_groups(&mut self) -> Vec<Step> {
         let size: usize = self.voters.values().map(BTreeSet::len).min().unwrap_or(1);
         let shards: usize = self.layout.data_groups().map(|(_, group)| group.shards).sum();
@@ -370,9 +371,7 @@ impl Target<'_> {
         let layout: &Layout = self.layout;
         let is_unused = |id: &GroupId| !layout.groups.contains_key(id) && !layout.former_groups.contains(id);
         for group in (1..).map(GroupId).filter(is_unused).take(room) {
-            let replicas: usize = self.voters.values().map(BTreeSet::len).sum();
-            if replicas.is_multiple_of(self.nodes.len()) || self.voters.len() >= self.nodes.len().min(shards)
-            {
+            if size >= self.nodes.len() || self.voters.len() >= self.nodes.len().min(shards) {
                 break;
             }
             let mut nodes: Vec<(NodeId, usize)> = self.loads().into_iter().collect();

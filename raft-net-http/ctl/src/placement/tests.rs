@@ -484,3 +484,19 @@ fn a_drain_uses_as_few_learners_with_priority_zero_as_it_can_and_names_them() {
         );
     }
 }
+
+#[test]
+fn after_spread_each_node_leads_one_data_group() {
+    let mut model = Model::default();
+    for id in (0..=4).map(GroupId) {
+        model.groups.insert(id, membership(&[1, 2, 3].map(NodeId).into()));
+        model.leaders.insert(id, NodeId(1));
+        model.shards.insert(id, if id == MAP_GROUP { 0 } else { 64 });
+    }
+    for new in [4..7, 7..13] {
+        model.finish(&spread_with(new), &mut Random(1));
+        let mut leaders = Vec::from_iter(model.leaders.values().skip(1).copied());
+        leaders.sort_unstable();
+        assert_eq!(leaders, Vec::from_iter(model.layout().nodes()));
+    }
+}
