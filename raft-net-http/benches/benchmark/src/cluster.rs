@@ -28,7 +28,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The nodes are numbered from 1. A change of a public field applies to the nodes that start later.
 pub struct Cluster {
-    /// It has two ports per voter. The additional ones are for the peers of etcd, or for a node that joins.
+    /// The ports after those of the voters are for the peers of etcd, or for a node that joins.
     pub processes: Processes,
     pub flags: Vec<OsString>,
     /// The setting `members`, which etcd does not have.
@@ -48,7 +48,11 @@ pub struct Cluster {
 impl Cluster {
     /// Starts no node.
     pub fn new(program: &Program, voters: usize, flags: &str) -> Cluster {
-        let processes = Processes::new(2 * voters);
+        Cluster::with_ports(program, voters, 2 * voters, flags)
+    }
+
+    pub fn with_ports(program: &Program, voters: usize, ports: usize, flags: &str) -> Cluster {
+        let processes = Processes::new(ports);
         let status_client = |address| HttpClient::new([address], Duration::from_secs(5));
         Cluster {
             flags: flags.split_whitespace().map(OsString::from).collect(),

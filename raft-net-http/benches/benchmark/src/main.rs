@@ -1,5 +1,6 @@
 //! Measures the figures of `docs/src/reference/benchmarks.md` on real processes.
 
+mod cgroup;
 mod cluster;
 mod commands;
 #[path = "../../../../example-app/src/sharded/store.rs"]

@@ -61,3 +61,16 @@ pub fn wake_ups(processes: &[u32]) -> Result<HashMap<u32, f64>> {
     }
     Ok(counts)
 }
+
+/// Returns how many TCP connections this machine has accepted.
+pub fn accepted_connections() -> Result<f64> {
+    let counters = fs::read_to_string("/proc/net/snmp")?;
+    let mut lines = counters.lines().filter(|line| line.starts_with("Tcp:")).map(|line| line.split(' '));
+    let (names, values) = lines.next().zip(lines.next()).ok_or("/proc/net/snmp has no counters of TCP")?;
+    Ok(names
+        .zip(values)
+        .find(|(name, _)| *name == "PassiveOpens")
+        .ok_or("TCP has no PassiveOpens")?
+        .1
+        .parse()?)
+}

@@ -14,6 +14,7 @@ mod leases;
 mod lone;
 mod moves;
 mod panic;
+mod scale;
 mod throughput;
 mod watch;
 
@@ -39,6 +40,8 @@ pub enum Command {
     Tls(throughput::Tls),
     /// Writes to few and to many groups
     Groups(throughput::Groups),
+    /// Writes to more and more emulated machines with shards, compared with three without. Needs root
+    Scale(scale::Scale),
     /// The latency of writes and reads with a delay between the nodes
     Delay(delay::Delay),
     /// The time without writes after the leader freezes or is killed, compared with etcd
@@ -74,6 +77,7 @@ impl Command {
             Command::Keys(command) => command.run(rounds),
             Command::Tls(command) => command.run(rounds),
             Command::Groups(command) => command.run(rounds),
+            Command::Scale(command) => command.run(rounds),
             Command::Delay(command) => command.run(rounds),
             Command::Failover(command) => command.run(rounds),
             Command::Crash(command) => rounds.repeat(async || command.measure().await),
