@@ -37,7 +37,7 @@ fn needed(route: &str) -> Role {
     ];
     match route.split_once(' ').expect("the route has a method") {
         ("GET", "/livez" | "/readyz" | "/raft/") => Role::Nobody,
-        ("GET", "/raft/v1/backup" | "/raft/v1/backup/error") => Role::Operator,
+        ("GET", "/raft/v1/backup" | "/raft/v1/backup/error" | "/raft/v1/backup/skipped") => Role::Operator,
         ("GET", path) if path.starts_with("/raft/") || ["/metrics", "/health"].contains(&path) => {
             Role::Viewer
         }

@@ -158,7 +158,8 @@ fn the_survivors_of_a_group_provide_its_last_state() {
     wait_until(Duration::from_secs(60), "the loss of the quorum", lacks_leader);
     let file = directory.path().join("rest.backup").display().to_string();
     let saved = raftctl(&cluster, &format!("backup save --stale {file}")).unwrap();
-    assert!(!saved.contains("warning"), "{saved}");
+    assert_eq!(saved.matches("warning").count(), 2, "{saved}");
+    assert!([3, 4].iter().all(|it| saved.contains(&format!("skipped node {it} (groups: 2)"))), "{saved}");
     raftctl(&cluster, &format!("shard recover 2 {file} --yes-i-know-that-writes-may-be-lost")).unwrap();
     (0..KEYS).for_each(|key| assert_eq!(get(&cluster, key), key));
     raftctl(&cluster, "shard drain 3 4").unwrap();

@@ -90,6 +90,9 @@ pub struct Config {
     /// Let the routes of `raft-net-http` accept requests with several writes or queries. Turn it off if a
     /// proxy or middleware checks, limits or logs each call. Default: true.
     pub client_batches: bool,
+    /// Whether a backup of shards holds all deliveries, so that a restore keeps the events between shards.
+    /// Turn it off only if no outbox writes to a shard. Default: true.
+    pub backup_holds_outboxes: bool,
     /// Number of applied entries after which a node takes a snapshot. At least 1. If the last snapshot is
     /// larger than 1 MiB, the node also waits until the log has grown by the size of that snapshot. Default:
     /// 100,000.
@@ -148,9 +151,9 @@ pub struct Config {
     /// counts. `None` means an hour. Default: None.
     pub idempotency_key_lifetime: Option<Duration>,
     /// Maximum number of idempotency keys. Writes with further keys are refused. At least 1. With shards, the
-    /// limit applies to each shard. `None` means 500,000, or 20,000 per shard. Default: None.
+    /// limit applies to each shard. `None` means 500,000. Default: None.
     pub idempotency_keys_max: Option<u64>,
-    /// The same limit for the keys of one user. `None` means 10,000, or 1,000 per shard. Default: None.
+    /// The same limit for the keys of one user. `None` means 10,000. Default: None.
     pub idempotency_user_keys_max: Option<u64>,
     /// The directory with a certificate of a public CA, which the server of `raft-net-http` presents to
     /// callers that ask for one of its names. The node itself ignores this. The server gets it only from
@@ -184,6 +187,7 @@ impl Default for Config {
             shutdown_timeout: Duration::from_secs(10),
             drain_period: Duration::ZERO,
             client_batches: true,
+            backup_holds_outboxes: true,
             idle_timeout: Duration::from_secs(620),
             snapshot_entries: 100_000,
             snapshot_bytes: 256 << 20,

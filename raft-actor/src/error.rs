@@ -245,7 +245,7 @@ pub enum SessionError {
     AnswerGone,
     /// No session was opened: the maximum number of sessions is reached, and all of them are in use.
     /// What to do: Retry later, or write without a session.
-    #[error("too many sessions are in use; try again later")]
+    #[error("too many sessions are in use; try again later, or raise `sessions_max`")]
     TooManySessions,
     /// The write was rejected: its idempotency key belongs to another request.
     /// What to do: Use a new key for each new request, and repeat a request unchanged.
@@ -253,11 +253,11 @@ pub enum SessionError {
     KeyReused,
     /// The write was rejected: the cluster or the shard has `idempotency_keys_max` keys, and this one is new.
     /// What to do: Retry when keys have expired, or raise the limit.
-    #[error("the cluster has too many idempotency keys; try again later")]
+    #[error("the cluster has too many idempotency keys; try again later, or raise `idempotency_keys_max`")]
     TooManyKeys,
     /// The write was rejected: its user has `idempotency_user_keys_max` keys, and this one is new.
     /// What to do: Retry when keys have expired, or raise the limit.
-    #[error("this user has too many idempotency keys; try again later")]
+    #[error("this user has too many idempotency keys; try again later, or raise `idempotency_user_keys_max`")]
     TooManyKeysOfUser,
 }
 

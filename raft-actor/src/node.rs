@@ -192,8 +192,7 @@ impl Shared {
         let now = self.runtime.now();
         let mut failing_tasks = self.failures.by_name(now);
         failing_tasks.extend(self.outboxes.undelivered(now).map(|reason| ("outbox".to_owned(), reason)));
-        let (outboxes, lacks_room_for_keys) = (self.outboxes.backlogs(), self.has_refused_keys());
-        Status { failing_tasks, outboxes, lacks_room_for_keys, ..status }
+        self.with_refusals(Status { failing_tasks, outboxes: self.outboxes.backlogs(), ..status })
     }
 }
 

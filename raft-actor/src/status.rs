@@ -137,6 +137,9 @@ pub struct Status {
     /// Whether a write through this node has met `idempotency_keys_max` within the last minute.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_room_for_keys: bool,
+    /// The same for `idempotency_user_keys_max`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_room_for_user_keys: bool,
     /// The latest digests of the state since the node started, oldest first. [`Health`] compares them.
     #[serde(default)]
     pub digests: Vec<StateDigest>,

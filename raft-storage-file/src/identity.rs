@@ -77,8 +77,9 @@ impl Identity {
             if self.has_log_in(&other) && !is_of_other_cluster {
                 return Err(StorageError::Refused(format!(
                     "{} contains a log, but this program keeps its log in {}: the data directory belongs to \
-                     a program with {kind}, and cannot be converted; start that program again, or start a \
-                     new cluster in empty directories and copy the data with a client",
+                     a program with {kind}; start that program again; to change between one group and \
+                     shards, save a backup, convert it with `Conversion`, and restore it in empty \
+                     directories",
                     other.display(),
                     folder.display()
                 )));

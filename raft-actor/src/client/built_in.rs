@@ -3,7 +3,7 @@
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    error::{SessionError, WriteError},
+    error::WriteError,
     node::{FeedEvent, Node},
     sessions::{KeyedRequest, SessionOutput, Sessions, built_in::BuiltIn, keys::KeyUse},
     state_machine::{BatchStateMachine, StateMachineError, encode_or_explain},
@@ -51,9 +51,9 @@ impl<S: BatchStateMachine> Node<Sessions<S>> {
     }
 }
 
-/// Raises the alarm if the output says that there is no room for a key.
+/// Lets the status report it if the output says that there is no room for a key.
 pub(crate) fn note_refusal<S: BatchStateMachine, O>(node: &Node<S>, output: &SessionOutput<O>) {
-    if let SessionOutput::Refused(SessionError::TooManyKeys) = output {
-        node.0.note_refused_key();
+    if let SessionOutput::Refused(error) = output {
+        node.0.note_refusal(error);
     }
 }

@@ -2,6 +2,7 @@
 
 mod backlog;
 mod delivery;
+mod gate;
 mod registry;
 mod steering;
 mod trend;

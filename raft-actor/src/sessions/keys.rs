@@ -19,9 +19,9 @@ use crate::{
     types::{ClusterTime, ShardId},
 };
 
-/// The default limits for all keys and for those of one user: without shards, and in each shard.
+/// The default limits for all keys and for those of one user. Each shard has the same ones, because all
+/// writes can go to one shard.
 const LIMITS_DEFAULT: (u64, u64) = (500_000, 10_000);
-const SHARD_LIMITS_DEFAULT: (u64, u64) = (20_000, 1000);
 
 /// Outputs up to this size stay as long as their key. Larger ones share a budget.
 const SMALL_BYTES: usize = 128;
@@ -60,7 +60,7 @@ pub(crate) struct KeyUse {
 impl KeyUse {
     /// With a shard, both hashes cover it. So a claim admits no retry that another shard would apply again.
     pub(crate) fn new(request: KeyedRequest, config: &Config, shard: Option<ShardId>) -> KeyUse {
-        let (keys_max, user_keys_max) = if shard.is_some() { SHARD_LIMITS_DEFAULT } else { LIMITS_DEFAULT };
+        let (keys_max, user_keys_max) = LIMITS_DEFAULT;
         let user_keys_max = config.idempotency_user_keys_max.unwrap_or(user_keys_max);
         let shard = shard.map_or(0, |it| u64::from(it.0));
         KeyUse {

@@ -3,13 +3,19 @@
 //! Each shard comes from a linearizable read that begins after the backup. A read that meets a frozen shard
 //! follows it to its next group. If that group has not opened the shard yet, the frozen copy is current.
 
-use std::{collections::BTreeSet, fmt, ops::Range, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    ops::Range,
+    sync::Arc,
+};
 
 use bytes::Bytes;
 
 use super::{
     copies::{BackupRequest, CopyInfo},
     data_group::Owner,
+    hold::Hold,
     map::Placement,
     requests::{Reply, Request},
     routing::{Outcome, RETRY_MAX, RETRY_MIN, Router, Target},
@@ -19,20 +25,22 @@ use crate::{
     error::{ReadError, WriteError},
     node::{AnyNode, Consistency},
     runtime::{Backoff, BoxFuture, sleep},
-    types::{ClusterId, NodeId, ShardId, Time},
+    types::{ClusterId, GroupId, NodeId, ShardId, Time},
 };
 
 /// A backup waits for a shard for this many times `request_timeout`, so it outlasts elections and restarts.
 const TIMEOUTS_MAX: u32 = 4;
 
 /// A backup in progress, from [`ShardedNode::backup`](super::ShardedNode::backup). It keeps one shard in
-/// memory. Dropping it cancels the backup.
+/// memory, and holds the deliveries of all outboxes. Dropping it cancels the backup.
 pub struct ShardedBackup {
     source: Arc<Router>,
     progress: Progress,
     unread: Range<u32>,
     /// `None` after the last piece.
     writer: Option<ShardWriter>,
+    /// Set from the first shard to the last one, if the application has an outbox.
+    hold: Option<Hold>,
 }
 
 /// What a backup remembers from one shard to the next.
@@ -43,6 +51,8 @@ pub(super) struct Progress {
     failed: BTreeSet<NodeId>,
     /// The nodes that have cost a timeout. The router forgets one of them while it waits for the next.
     silent: BTreeSet<NodeId>,
+    /// The members whose state a stale backup has not seen, for at least one shard.
+    skipped: BTreeMap<GroupId, BTreeSet<NodeId>>,
 }
 
 impl ShardedBackup {
@@ -59,8 +69,9 @@ impl ShardedBackup {
             consistency,
             failed: BTreeSet::new(),
             silent: BTreeSet::new(),
+            skipped: BTreeMap::new(),
         };
-        Ok(ShardedBackup { source, progress, unread: 0..shards, writer: Some(writer) })
+        Ok(ShardedBackup { source, progress, unread: 0..shards, writer: Some(writer), hold: None })
     }
 
     /// Returns the next piece of the file, or `None` if the file is complete. It is safe to cancel this
@@ -68,14 +79,25 @@ impl ShardedBackup {
     ///
     /// # Errors
     ///
-    /// [`ReadError::Unreachable`] names a shard that the node can't get, and the reason.
+    /// [`ReadError::Unreachable`] names a shard that the node can't get, and the reason. If it says that
+    /// the node can't hold the deliveries, begin a new backup.
     pub async fn next_piece(&mut self) -> Result<Option<Bytes>, ReadError> {
         while let Some(writer) = &mut self.writer {
+            if let Some(hold) = &self.hold {
+                hold.extend().await.map_err(not_held)?;
+            }
             if let Some(piece) = writer.next_piece() {
                 return Ok(Some(piece));
             }
             if self.unread.is_empty() {
                 break;
+            }
+            let Router { config, map_node, .. } = &*self.source;
+            if self.hold.is_none() && config.backup_holds_outboxes && map_node.0.has_outbox() {
+                let duration = config.request_timeout.saturating_mul(TIMEOUTS_MAX);
+                let is_required = self.progress.consistency != Consistency::Local;
+                self.hold = Some(Hold::start(&self.source, self.progress.id, duration, is_required));
+                continue;
             }
             let shard: ShardId = ShardId(self.unread.start);
             writer.add(self.source.save(shard, &mut self.progress).await.map_err(|reason| {
@@ -83,7 +105,17 @@ impl ShardedBackup {
             })?);
             self.unread.start += 1;
         }
+        if let Some(hold) = &self.hold {
+            hold.confirm().await.map_err(not_held)?;
+        }
+        self.hold = None;
         Ok(self.writer.take().map(ShardWriter::finish))
+    }
+
+    /// Returns the members of each group that a backup with [`Consistency::Local`] has skipped so far,
+    /// because they did not respond or had no copy to offer. They can have later writes.
+    pub fn skipped_members(&self) -> &BTreeMap<GroupId, BTreeSet<NodeId>> {
+        &self.progress.skipped
     }
 }
 
@@ -130,6 +162,10 @@ impl Router {
             }
         })
     }
+}
+
+fn not_held(cause: String) -> ReadError {
+    ReadError::Unreachable { reason: format!("cannot hold the deliveries during the backup: {cause}") }
 }
 
 fn without_map(error: WriteError) -> ReadError {
@@ -188,6 +224,7 @@ impl Search<'_> {
         let mut members: Vec<NodeId> = self.router.members(owner.group);
         members.sort_by_key(|node| self.progress.failed.contains(node));
         let (mut newest, mut problems): (Option<Found>, Vec<String>) = (None, Vec::new());
+        let mut unseen = BTreeSet::from_iter(members.clone());
         for node in members {
             let is_silent = self.progress.silent.contains(&node) || self.router.peers.is_unresponsive(node);
             if newest > Some(Found::NotOpened) && is_silent {
@@ -219,6 +256,7 @@ impl Search<'_> {
                 Ok(found) => {
                     self.progress.failed.remove(&node);
                     self.progress.silent.remove(&node);
+                    unseen.remove(&node);
                     newest = newest.max(Some(found));
                     if !self.is_stale() {
                         break;
@@ -229,6 +267,9 @@ impl Search<'_> {
                     problems.push(format!("node {node}: {reason}"));
                 }
             }
+        }
+        if self.is_stale() && !unseen.is_empty() {
+            self.progress.skipped.entry(owner.group).or_default().extend(unseen);
         }
         newest.ok_or_else(|| format!("group {} is unavailable ({})", owner.group, problems.join("; ")))
     }

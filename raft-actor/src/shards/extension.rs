@@ -99,6 +99,8 @@ impl Extension for ShardExtension {
             for (group, absences) in routes.absences.iter().filter(|(group, _)| is_running(group)) {
                 absences.add_to(&mut evidence, *group);
             }
+            let leads = |group: &GroupId| routes.leaders.get(group) == Some(&router.groups.id());
+            evidence.alarms.extend(routes.arrivals.alarms(router.runtime().now(), leads));
         }
         evidence
     }

@@ -46,6 +46,7 @@ impl Migrations {
                     self.wait_for_work(map, &stored).await;
                 }
                 Err(error) => {
+                    self.router.routes().arrivals.note_error(self.replica.group(), &error);
                     if logged.replace(error.clone()).as_ref() != Some(&error) {
                         tracing::warn!(%error, "cannot update the shards of this group; retrying");
                     }

@@ -225,7 +225,8 @@ impl<S: Sharded> ShardedNode<S> {
     }
 
     /// Begins a backup of all shards, while clients write and shards move. It contains every write that has
-    /// succeeded before this call. [`ShardedNodeBuilder::restore`] starts a new cluster from it.
+    /// succeeded before this call. [`ShardedNodeBuilder::restore`] starts a new cluster from it. Outboxes
+    /// deliver nothing meanwhile, so an event between two shards is either applied or still waiting.
     ///
     /// With [`Consistency::Local`], the backup needs no leaders. It takes each shard from the most up-to-date
     /// member that responds, so the latest writes can be missing. Nodes that have restarted since group 0

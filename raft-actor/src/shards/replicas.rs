@@ -57,6 +57,7 @@ pub(super) async fn follow_map(router: Arc<Router>, extension: Arc<ShardExtensio
             Ok(map) => {
                 router.peers.follow(&map);
                 extension.follow(&map);
+                router.routes().arrivals.follow(&map, router.runtime().now());
                 if router.config.self_repair {
                     router.map_node.set_data_nodes(map.data_nodes());
                 }

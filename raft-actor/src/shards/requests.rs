@@ -3,6 +3,8 @@
 //! In the router, they contain the application's values without a type. They have the types only while they
 //! are encoded or applied.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -66,6 +68,11 @@ pub(super) enum Request<C = Input, Q = Input> {
     IsLeaving,
     /// Asks which shards a group has or once had, before its [removal](super::removal).
     Stages,
+    /// [Holds](super::hold) the receiver's deliveries for this long.
+    Hold {
+        backup: u64,
+        duration: Duration,
+    },
 }
 
 impl<C, Q> Request<C, Q> {
@@ -86,6 +93,7 @@ impl<C, Q> Request<C, Q> {
             Request::TakeOver { old, new } => Request::TakeOver { old, new },
             Request::IsLeaving => Request::IsLeaving,
             Request::Stages => Request::Stages,
+            Request::Hold { backup, duration } => Request::Hold { backup, duration },
         }
     }
 }
@@ -118,6 +126,11 @@ pub(super) enum Reply<O = Output, A = Output> {
     IsLeaving(bool),
     /// Encoded with Postcard, because each application would otherwise compile their codecs.
     Stages(Bytes),
+    /// The stamp of the node's last delivery, and the data groups that it leads.
+    Held {
+        stamp: u64,
+        leads: Vec<GroupId>,
+    },
 }
 
 impl<O, A> Reply<O, A> {
@@ -136,6 +149,7 @@ impl<O, A> Reply<O, A> {
             Reply::Feed(page) => Reply::Feed(page),
             Reply::IsLeaving(is_leaving) => Reply::IsLeaving(is_leaving),
             Reply::Stages(stages) => Reply::Stages(stages),
+            Reply::Held { stamp, leads } => Reply::Held { stamp, leads },
         }
     }
 }

@@ -20,6 +20,7 @@ use super::{
     peers::{Peers, unreachable},
     replica::Replica,
     requests::{Reply, Request},
+    stuck_moves::Arrivals,
     transfer::Trials,
     unreadable::report_snapshot_error,
 };
@@ -95,6 +96,7 @@ pub(super) struct Routes {
     pub(super) version_rounds: u32,
     pub(super) trials: Trials,
     pub(super) copies: Copies,
+    pub(super) arrivals: Arrivals,
 }
 
 impl Router {
@@ -339,6 +341,7 @@ impl Router {
             Request::TakeOver { old, new } => Ok(Reply::Step(self.take_over(&replica()?, old, new).await)),
             Request::IsLeaving => Ok(Reply::IsLeaving(self.is_leaving.load(Ordering::Relaxed))),
             Request::Stages => replica()?.list_stages().await,
+            Request::Hold { backup, duration } => Ok(self.hold_deliveries(backup, duration).await),
             Request::Release => Ok(Reply::Release(self.release())),
             Request::Check { exporter, checksum } => self.check(target, exporter, checksum).await,
             Request::Backup(request) => self.serve_backup(&replica()?, target, request).await,

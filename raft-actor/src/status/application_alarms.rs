@@ -22,7 +22,7 @@ pub(super) fn of(evidence: &Evidence) -> Vec<Alarm> {
     let of_outboxes = filling.map(|(name, _)| {
         let message = format!(
             "The outbox `{name}` is at least half full, and is not draining. A full one refuses new events. \
-             Check its receiver, and run `raftctl outbox`."
+             Check its receiver, and run `raftctl outbox`. With shards, it also waits for a running backup."
         );
         ProblemKind::OutboxBacklog.alarm(message)
     });

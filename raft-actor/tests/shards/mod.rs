@@ -2,6 +2,7 @@
 
 mod accounts;
 mod backups;
+mod bank;
 pub(crate) mod cluster;
 mod counters;
 mod feed;
@@ -15,5 +16,6 @@ mod operations;
 mod random;
 mod releases;
 mod simulation;
+mod transfers;
 mod upgrades;
 mod versions;

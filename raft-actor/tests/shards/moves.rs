@@ -186,3 +186,29 @@ fn a_data_group_digests_its_shards_and_reads_their_snapshots_back() {
         assert!(error.contains("shard 0: a bug in restore"), "{error}");
     });
 }
+
+#[test]
+fn a_stuck_move_raises_an_alarm_with_its_cause_under_any_leader() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::start(&simulator).await;
+        let alarms = async |node| {
+            let alarms = cluster.groups(node).evidence().await.alarms.into_iter();
+            Vec::from_iter(alarms.filter(|it| it.name == "move_stuck").map(|it| it.message))
+        };
+        cluster.node(1).write(Increment(key_in(0))).await.unwrap();
+        cluster.sleep(2000).await;
+        cluster.elect(2, 1).await;
+        RESTORE_FAILS.set(true);
+        cluster.node(1).change(move_to(2)).await.unwrap();
+        cluster.sleep(20_000).await;
+        assert!(alarms(1).await.is_empty());
+        cluster.elect(2, 2).await;
+        cluster.sleep(11_000).await;
+        let (of_follower, of_leader) = (alarms(1).await, alarms(2).await);
+        assert!(of_follower.is_empty() && of_leader[0].contains("a bug in restore"), "{of_leader:?}");
+        RESTORE_FAILS.set(false);
+        cluster.settled().await;
+        cluster.sleep(500).await;
+        assert!(alarms(2).await.is_empty());
+    });
+}

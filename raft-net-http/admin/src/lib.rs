@@ -154,7 +154,8 @@ impl Admin {
                 .service(for_operators("/raft/v1/purge", |route| route.post(purge::purge)))
                 .service(for_operators("/raft/v1/compare", |route| route.post(compare::compare)))
                 .service(for_operators("/raft/v1/backup", |route| route.get(backup::save)))
-                .service(for_operators("/raft/v1/backup/error", |route| route.get(backup::last_error)));
+                .service(for_operators("/raft/v1/backup/error", |route| route.get(backup::last_error)))
+                .service(for_operators("/raft/v1/backup/skipped", |route| route.get(backup::last_skipped)));
             if faults::are_allowed() {
                 config.service(for_operators("/raft/v1/fault", |route| route.post(faults::cause)));
             }

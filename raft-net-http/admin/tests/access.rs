@@ -4,10 +4,11 @@ use raft_actor_client::{ClientError, Operator, changes::MembersChange};
 
 use crate::support::{Nodes, PATIENCE};
 
-const GUARDED: [&str; 12] = [
+const GUARDED: [&str; 13] = [
     "GET /raft/v1/groups?words=true",
     "GET /raft/v1/backup",
     "GET /raft/v1/backup/error",
+    "GET /raft/v1/backup/skipped",
     "GET /metrics",
     "GET /raft/v1/cluster",
     "GET /raft/v1/status",

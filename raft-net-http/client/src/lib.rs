@@ -16,6 +16,9 @@ mod headers;
 #[cfg(feature = "http")]
 pub mod http;
 #[cfg(feature = "http")]
+#[doc(hidden)]
+pub mod internal;
+#[cfg(feature = "http")]
 pub mod operator;
 #[cfg(feature = "http")]
 pub mod remote;

@@ -1,5 +1,6 @@
 //! Observes and controls a cluster.
 
+pub(crate) mod backup;
 mod health;
 mod outboxes;
 mod recovery;
@@ -17,6 +18,7 @@ use raft_actor::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
+use self::backup::BackupBody;
 use crate::{
     Compared, Reason,
     changes::{CommandSkip, CommandSkipped, LeaderChange, MembersChange, Purged, SizeChange, SnapshotsTaken},
@@ -213,11 +215,7 @@ impl Operator {
     ///
     /// Every [`ClientError`] except [`ClientError::Unknown`].
     pub fn backup(&self, is_stale: bool) -> Result<impl Read + use<>, ClientError> {
-        let path = format!("/raft/v1/backup?stale={is_stale}");
-        let (node, body): (String, Stream) =
-            self.repeat(|| self.http.open(&path, Some("application/octet-stream"), BACKUP_SILENCE_MAX))?;
-        let node: Option<HttpClient> = self.http.each_node().find(|http| http.nodes() == [node.as_str()]);
-        Ok(BackupBody { body, node })
+        BackupBody::open(self, is_stale)
     }
 
     /// Sends a command to the application, and returns its output. The nodes must mount `raft_net_http::Api`.
@@ -308,23 +306,6 @@ impl Operator {
                 outcome => return outcome,
             }
         }
-    }
-}
-
-/// The body of a backup. If it breaks off, asks the node for the cause.
-struct BackupBody<R> {
-    body: R,
-    node: Option<HttpClient>,
-}
-
-impl<R: Read> Read for BackupBody<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.body.read(buffer).map_err(|error| {
-            let node: Option<&HttpClient> =
-                self.node.as_ref().filter(|_| error.kind() != io::ErrorKind::TimedOut);
-            let cause = node.and_then(|node| node.get("/raft/v1/backup/error").ok()?);
-            cause.map_or(error, |cause: String| io::Error::other(printable(&cause)))
-        })
     }
 }
 

@@ -18,12 +18,12 @@ use raft_actor::{
     entry::SnapshotMeta,
     types::{ClusterId, LogId, NodeId},
 };
-use raft_actor_client::{Operator, Reason};
+use raft_actor_client::{Operator, Reason, internal::BackupBody};
 use serde::Serialize;
 
 use self::{
     destination::{Destination, folder_of},
-    missing::{Logs, Missing},
+    missing::{ByGroup, Logs, Missing, warn_of_skipped},
     part::Part,
 };
 use crate::{
@@ -125,6 +125,9 @@ fn run_save(
     if saved.replaced == Some(true) {
         writeln!(out, "this backup has replaced the earlier file {}", file.display())?;
     }
+    if stale && saved.shards.is_some() {
+        warn_of_skipped(saved.skipped_by_group.as_ref(), out)?;
+    }
     if stale {
         saved.missing.warn(out)?;
     }
@@ -147,6 +150,9 @@ struct Saved {
     /// After `save`: whether the file existed before.
     #[serde(skip_serializing_if = "Option::is_none")]
     replaced: Option<bool>,
+    /// After `save --stale` with shards, unless the node does not say.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    skipped_by_group: Option<ByGroup>,
     /// Empty except after `save --stale`.
     #[serde(flatten)]
     missing: Missing,
@@ -165,6 +171,7 @@ impl Saved {
             shards,
             size_bytes: None,
             replaced: None,
+            skipped_by_group: None,
             missing: Missing::default(),
         }
     }
@@ -203,12 +210,15 @@ fn save(
         };
         Failure::Refused(format!("the backup is incomplete ({error}), so it was not saved; {advice}"))
     };
-    let source = operator.backup(stale)?;
+    let source = BackupBody::open(operator, stale)?;
     let mut copy =
         Tee { source, destination: &destination, unsynced: 0, has_stalled: false, write_error: None };
     let received: io::Result<Saved> = receive(&mut copy, &mut Meter::new(json));
     copy.write_error.map_or(Ok(()), Err).map_err(failed)?;
-    let saved: Saved = received.map_err(|error| incomplete(error, copy.has_stalled))?;
+    let mut saved: Saved = received.map_err(|error| incomplete(error, copy.has_stalled))?;
+    if stale && saved.shards.is_some() {
+        saved.skipped_by_group = copy.source.skipped_members();
+    }
     destination.sync().map_err(failed)?;
     let (mut part, path): (Part, PathBuf) = match destination {
         Destination::Named { part, path } => (part, path),

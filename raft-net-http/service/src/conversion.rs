@@ -251,6 +251,12 @@ impl Conversion {
                 .into());
             }
             self.parts = vec![(SessionTable::default(), self.head.time); states.len()];
+            if shards > self.head.shards.or(Some(1)) {
+                eprintln!(
+                    "note: the {count} shards divide the memory for the outputs that retries get, and a node \
+                     can forward only 8 MiB of an answer; see \"Convert a backup\" in the book"
+                );
+            }
         }
         // The header of a sharded backup describes the group of the map.
         let version = if shards.is_some() { 1 } else { states[0].version };

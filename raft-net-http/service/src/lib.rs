@@ -42,8 +42,8 @@ pub use {
     actix_web::{self, web},
     raft_actor::{
         self, BatchStateMachine, ClientConfig, ClusterTime, Consistency, Feed, FeedError, FeedEvent,
-        FeedReader, FeedView, NamedOutbox, Outbox, OutboxFull, Position, Queries, SerdeMachine, Sharded,
-        SnapshotView, StateMachine, StateMachineError, outbox,
+        FeedReader, FeedView, NamedOutbox, Outbox, OutboxFull, Position, Queries, SerdeMachine, ShardId,
+        Sharded, SnapshotView, StateMachine, StateMachineError, outbox, shards::shard_of,
     },
     raft_actor_admin::{self, prometheus_client},
     raft_actor_client::{

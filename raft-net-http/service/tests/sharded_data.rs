@@ -58,6 +58,7 @@ async fn a_sharded_program_refuses_the_directory_of_one_group_and_changes_nothin
     for builder in [builder(), builder().storage(composed)] {
         let error = builder.start().await.unwrap_err().to_string();
         assert!(error.contains("belongs to a program with one Raft group"), "{error}");
+        assert!(error.contains("save a backup, convert it with `Conversion`"), "{error}");
     }
     assert_eq!(listing(directory.path()), before);
     let raft = single().await.unwrap();

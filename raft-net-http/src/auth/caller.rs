@@ -38,7 +38,7 @@ const CONTROL_ROUTES: [&str; 14] = [
 ];
 
 /// The routes that only operators may read.
-const BACKUP_ROUTES: [&str; 2] = ["/raft/v1/backup", "/raft/v1/backup/error"];
+const BACKUP_ROUTES: [&str; 3] = ["/raft/v1/backup", "/raft/v1/backup/error", "/raft/v1/backup/skipped"];
 
 /// Returns whether a path belongs to this framework.
 pub(crate) fn is_reserved(path: &str) -> bool {

@@ -33,6 +33,7 @@ const AUTO_WORKERS_MAX: usize = 8;
 /// The settings that are newer than a release. A program may have one of its own with such a name.
 const ADDED: &[&str] = &[
     "apply_inline",
+    "backup_holds_outboxes",
     "backup_interval",
     "backup_keep",
     "backup_to",
@@ -292,6 +293,9 @@ table! {
     new("backup_keep", "7") => backup_keep: values.number(name, 0),
         "Number of intervals whose scheduled backups stay. At least 1. The node deletes older backups of\n\
          its cluster after it has verified a new one. Use the same value on every node.";
+    new("backup_holds_outboxes", "true") => backup_holds_outboxes: values.flag(name),
+        "With shards, hold all deliveries during a backup, so that a restore keeps the events between\n\
+         shards. Turn it off only if no outbox writes to a shard. Use the same value on every node.";
     new("drill", "false") => drill: values.flag(name),
         "Run as a copy of a cluster, for example to try a backup. The node delivers no outbox, runs no\n\
          leader task, and saves no scheduled backup. It ignores `self_repair`, and stays a drill after a\n\
@@ -301,11 +305,10 @@ table! {
         "How long the cluster remembers an idempotency key, from 1s to 90d. Without this setting, 1h.";
     optional("idempotency_keys_max", "500000") => idempotency_keys_max: values.parse(name, parse_integer),
         "Maximum number of idempotency keys. A write with a further key gets status 429. With shards, the\n\
-         limit applies to each shard. By default, it is 500000, or 20000 per shard.";
+         limit applies to each shard. By default, it is 500000.";
     optional("idempotency_user_keys_max", "10000")
         => idempotency_user_keys_max: values.parse(name, parse_integer),
-        "The same limit for the keys of one user in the application's routes. By default, it is 10000, or\n\
-         1000 per shard.";
+        "The same limit for the keys of one user in the application's routes. By default, it is 10000.";
     optional("public_certs", "/etc/letsencrypt/live/api.example.com") => public_certs: values.path(name),
         "Directory with a certificate of a public CA, for browsers: fullchain.pem and privkey.pem, or files\n\
          named as in `certs`. The node presents it to callers that ask for one of its names, unless the\n\

@@ -14,6 +14,7 @@ use futures_util::{
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::Semaphore;
 
+use super::gate::Gate;
 use crate::{
     error::WriteError,
     node::{Consistency, FeedEvent, Node, Untyped, retry::Retry},
@@ -68,6 +69,7 @@ pub(crate) struct Delivery {
     pub(super) outboxes: Box<dyn Outboxes>,
     /// The shard and the number of the last event that an operator has skipped.
     pub(super) skipped: Watch<(Option<ShardId>, u64)>,
+    pub(super) gate: Arc<Gate>,
     send: Box<dyn Fn(FeedEvent<Bytes>) -> Result<Attempt, String> + Send + Sync>,
     attempts: Semaphore,
     retries: Semaphore,
@@ -89,6 +91,7 @@ impl Delivery {
             name,
             outbox,
             skipped: Watch::default(),
+            gate: Arc::default(),
             outboxes: Box::new(outboxes),
             send,
             attempts: Semaphore::new(ATTEMPTS_MAX),
@@ -218,6 +221,12 @@ impl Leader {
         }
         let is_ignored = after < progress.acknowledged;
         let runtime = &self.node.0.runtime;
+        // The gate comes after the read, so no event of this page is newer than a hold.
+        if self.delivery.gate.pass(runtime).await {
+            // Meanwhile, the shard or the leadership may have moved.
+            let confirmed = self.node.read_any(Consistency::Linearizable, |_| true).await;
+            return confirmed.map_err(|error| format!("cannot read the outbox: {error}"));
+        }
         let (due, sent, mut result) = (runtime.now().after(ACKNOWLEDGE_EVERY), progress.sent, Ok(true));
         for (number, value) in events.into_iter().filter(|(number, _)| *number > sent) {
             let event = FeedEvent { shard, number, value, key_prefix };
@@ -233,8 +242,7 @@ impl Leader {
             }
         }
         if progress.sent > after {
-            let written =
-                self.delivery.outboxes.acknowledge(&self.node, Some(self.term), shard, progress.sent);
+            let written = self.acknowledge(shard, progress.sent);
             written.await.map_err(|error| format!("cannot write the acknowledgement: {error}"))?;
             progress.acknowledged = progress.sent;
         }
@@ -244,13 +252,18 @@ impl Leader {
         }
     }
 
+    async fn acknowledge(&self, shard: Option<ShardId>, number: u64) -> Result<bool, WriteError> {
+        self.delivery.gate.pass(&self.node.0.runtime).await;
+        self.delivery.outboxes.acknowledge(&self.node, Some(self.term), shard, number).await
+    }
+
     /// Records the progress while an attempt hangs, so that its event is the one that operators see first.
     /// Never returns.
     async fn acknowledge_at(&self, due: Time, shard: Option<ShardId>, sent: Option<u64>) {
         if let Some(number) = sent {
             sleep(&self.node.0.runtime, due.since(self.node.0.runtime.now())).await;
             // The end of the page repeats this.
-            let _ = self.delivery.outboxes.acknowledge(&self.node, Some(self.term), shard, number).await;
+            let _ = self.acknowledge(shard, number).await;
         }
         pending().await
     }

@@ -5,7 +5,10 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
 
-use super::delivery::{Delivery, GRACE};
+use super::{
+    delivery::{Delivery, GRACE},
+    gate::Gate,
+};
 use crate::{
     node::{Node, Shared},
     runtime::Runtime as _,
@@ -63,6 +66,7 @@ struct Content {
     expected_by: Time,
     /// The functions of a delivery can own this node, so the registry must not own them.
     watched: BTreeMap<&'static str, (Weak<Delivery>, Backlog)>,
+    gate: Arc<Gate>,
 }
 
 impl Registry {
@@ -140,8 +144,17 @@ impl<S: BatchStateMachine> Node<S> {
 
 impl Shared {
     /// Panics unless the outbox exists, and has no delivery yet.
-    pub(crate) fn claim_outbox(&self, delivery: Delivery) -> Arc<Delivery> {
+    pub(crate) fn claim_outbox(&self, mut delivery: Delivery) -> Arc<Delivery> {
         self.outboxes.claim(&delivery).unwrap_or_else(|mistake| panic!("{mistake}"));
+        delivery.gate = self.delivery_gate();
         Arc::new(delivery)
+    }
+
+    pub(crate) fn delivery_gate(&self) -> Arc<Gate> {
+        self.outboxes.lock().gate.clone()
+    }
+
+    pub(crate) fn has_outbox(&self) -> bool {
+        self.outboxes.lock().declared.iter().any(|it| it.exists || it.delivery.is_some())
     }
 }

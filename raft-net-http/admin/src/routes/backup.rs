@@ -129,7 +129,11 @@ async fn save_shards(
         match backup.next_piece().await {
             Ok(Some(piece)) => Ok(Some((piece, (backup, shared, client, permit)))),
             Ok(None) => {
-                tracing::info!(target: LOG_TARGET, stale, client, "sent a backup");
+                let skipped = backup.skipped_members();
+                tracing::info!(target: LOG_TARGET, stale, ?skipped, client, "sent a backup");
+                if stale {
+                    shared.last_backup.skipped().clone_from(skipped);
+                }
                 shared.last_backup.set_to_now();
                 Ok(None)
             }
@@ -156,6 +160,11 @@ fn permit(shared: &Shared) -> Result<OwnedSemaphorePermit, ApiError> {
 /// only break off, so the client asks for the cause afterwards.
 pub(crate) async fn last_error(shared: web::Data<Shared>) -> web::Json<Option<String>> {
     web::Json(shared.last_backup.error().clone())
+}
+
+/// `GET /raft/v1/backup/skipped`: the members that this node's last stale backup of shards has skipped.
+pub(crate) async fn last_skipped(shared: web::Data<Shared>) -> HttpResponse {
+    HttpResponse::Ok().json(&*shared.last_backup.skipped())
 }
 
 /// Sends what is written to the client.

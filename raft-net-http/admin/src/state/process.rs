@@ -110,6 +110,12 @@ impl Process {
                            directory, and restart without the setting `drill`.";
             evidence.notices.insert(ProblemKind::Drill.name().to_owned(), message.to_owned());
         }
+        // One user must not be able to make the cluster unhealthy, so this is no alarm.
+        if evidence.groups.values().any(|it| it.lacks_room_for_user_keys) {
+            let message = "A user's writes with a new idempotency key were refused within the last minute. \
+                           Raise `idempotency_user_keys_max`, or lower `idempotency_key_lifetime`.";
+            evidence.notices.insert(ProblemKind::UserKeysFull.name().to_owned(), message.to_owned());
+        }
         evidence.framework_version = Some(FRAMEWORK_VERSION.to_owned());
         evidence
     }

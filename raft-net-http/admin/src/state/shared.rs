@@ -1,11 +1,15 @@
 //! The state behind the routes.
 
-use std::sync::{
-    Arc, Mutex, MutexGuard, Once, PoisonError,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc, Mutex, MutexGuard, Once, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use actix_web::web::Bytes;
+use raft_actor::{GroupId, NodeId};
 use raft_net_http::Endpoint;
 use tokio::{sync::Semaphore, time::Instant};
 
@@ -36,12 +40,18 @@ pub(crate) struct LastBackup {
     /// The Unix time of the last completed backup, in seconds. 0 means never.
     seconds: AtomicU64,
     error: Mutex<Option<String>>,
+    skipped: Mutex<BTreeMap<GroupId, BTreeSet<NodeId>>>,
 }
 
 impl LastBackup {
     /// Returns the application's error since the last backup began.
     pub(crate) fn error(&self) -> MutexGuard<'_, Option<String>> {
         self.error.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the members that the last stale backup of shards has skipped.
+    pub(crate) fn skipped(&self) -> MutexGuard<'_, BTreeMap<GroupId, BTreeSet<NodeId>>> {
+        self.skipped.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn set_to_now(&self) {

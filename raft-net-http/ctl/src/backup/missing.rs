@@ -1,7 +1,7 @@
 //! Counts the entries that a stale backup lacks, although the logs of the responding nodes have them.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io::{self, Write},
 };
 
@@ -119,6 +119,24 @@ impl Missing {
              on a full disk, they may be only in memory, so free space before you stop the node"
         )
     }
+}
+
+pub(super) type ByGroup = BTreeMap<GroupId, BTreeSet<NodeId>>;
+
+pub(super) fn warn_of_skipped(skipped: Option<&ByGroup>, out: &mut dyn Write) -> io::Result<()> {
+    let Some(skipped) = skipped else {
+        return writeln!(out, "warning: the node does not say whether the backup has skipped a member");
+    };
+    for node in BTreeSet::from_iter(skipped.values().flatten()) {
+        let groups = skipped.iter().filter(|(_, nodes)| nodes.contains(node)).map(|it| it.0.to_string());
+        writeln!(
+            out,
+            "warning: the backup has skipped node {node} (groups: {}), which may have later writes; if it \
+             can return, start it, and save again",
+            Vec::from_iter(groups).join(", ")
+        )?;
+    }
+    Ok(())
 }
 
 fn statuses(group: &Cluster) -> impl Iterator<Item = &NodeStatus> {

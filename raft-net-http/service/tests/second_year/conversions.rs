@@ -4,8 +4,8 @@ use std::fs;
 
 use raft_service::{
     Conversion, Outbox, Position, ShardedService, StateMachine, StateMachineError,
-    raft_actor::{error::SessionError, sessions::SessionOutput, shards::shard_of},
-    store,
+    raft_actor::{error::SessionError, sessions::SessionOutput},
+    shard_of, store,
 };
 use serde::{Deserialize, Serialize};
 
