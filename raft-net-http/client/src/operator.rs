@@ -6,7 +6,7 @@ mod outboxes;
 mod recovery;
 
 use std::{
-    io::{self, BufRead, BufReader, Read},
+    io::{BufRead, BufReader, Read},
     thread,
     time::{Duration, Instant},
 };
@@ -27,7 +27,6 @@ use crate::{
     groups::Overview,
     headers::Headers,
     http::{ClientError, HttpClient, Stream},
-    printable,
     requests::{
         FIND_SHARD_PATH, OpenSession, OpenedSession, QUERY_PATH, SESSION_PATH, SHARDS_PATH, WRITE_PATH,
     },

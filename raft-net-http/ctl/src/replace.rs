@@ -15,6 +15,7 @@ use crate::{
     preflight::{Groups, Scope, check_changes, checked_groups, works},
     progress::{Progress, has_caught_up},
     status::print_json,
+    terminal::note,
 };
 
 pub(crate) fn run(
@@ -40,7 +41,8 @@ pub(crate) fn run(
             && works(cluster, old)
             && !members.voters.contains(&new)
             && members.learners.iter().all(|it| *it == new);
-        let is_heir: bool = !is_plain && spares.get_or_init(|| check_spares(operator, old, new)).clone()?;
+        let is_heir: bool =
+            !is_plain && spares.get_or_init(|| check_spares(operator, old, new, json)).clone()?;
         let is_newcomer: bool = !was_voter.get_or_init(|| members.voters.contains(&new));
         plan(cluster, (old, new), &address, is_heir || is_newcomer)
     };
@@ -101,15 +103,15 @@ pub(crate) fn run(
 }
 
 /// Refuses to work against the cluster's own replacements. Returns whether one of them is the same.
-fn check_spares(operator: &Operator, old: NodeId, new: NodeId) -> Result<bool, String> {
+fn check_spares(operator: &Operator, old: NodeId, new: NodeId, json: bool) -> Result<bool, String> {
     // The command reports a cluster that does not respond later, with more detail.
     let of_all = operator.groups_health().ok().flatten().map(|(_, health)| health);
     let health = of_all.or_else(|| Some(operator.cluster_health().ok()?.1)).unwrap_or_default();
     if let Some(other) = health.lent_data.get(&old).filter(|other| **other != new) {
-        return Err(format!(
-            "node {old} has lent its data groups to node {other}; wait until they are back, or run `raftctl \
-             shard drain {old}` if node {old} is gone"
-        ));
+        note(
+            &format!("warning: node {old} has lent its data groups to node {other}, which keeps them"),
+            json,
+        );
     }
     if let Some(other) = health.successors.get(&old).filter(|other| **other != new) {
         return Err(format!(

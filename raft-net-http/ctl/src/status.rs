@@ -120,7 +120,7 @@ impl Judged {
             writeln!(
                 out,
                 "Node {voter} has lent its vote to node {spare}. `health --wait` succeeds once node {voter} \
-                 is back or removed, or after `voter_timeout`."
+                 has it back or is removed, or after `voter_timeout`."
             )?;
         }
         Ok(())

@@ -181,6 +181,7 @@ impl Health {
             last_reply: peer.last_reply,
             has_caught_up: view.check_can_vote(node).is_ok(),
             has_membership: peer.match_index >= view.membership_log_id().index,
+            is_empty: is_recent(peer.only_empty.map(|(_, last)| last)),
             has_lost_disk: view.has_lost_disk(node),
             is_repair_allowed: is_recent(activity.repair_allowed),
             is_ahead: peer.is_ahead,

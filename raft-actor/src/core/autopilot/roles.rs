@@ -72,6 +72,8 @@ pub(super) enum Wait {
     VacantNode(NodeId),
     #[error("until the data groups of node {0} have moved")]
     Succession(NodeId),
+    #[error("for a moment, in case node {0} returns with its data")]
+    Volume(NodeId),
     #[error("until no data group needs the former disk of node {0}")]
     FormerDisk(NodeId),
 }

@@ -20,6 +20,11 @@ pub struct BackupBody {
 }
 
 impl BackupBody {
+    /// Does the same as [`Operator::backup`].
+    ///
+    /// # Errors
+    ///
+    /// The same as that method.
     pub fn open(operator: &Operator, is_stale: bool) -> Result<BackupBody, ClientError> {
         let (http, path) = (&operator.http, format!("/raft/v1/backup?stale={is_stale}"));
         let (node, body) =

@@ -74,6 +74,8 @@ pub(crate) struct Member {
     /// Whether it follows closely enough for a promotion. Never true for the leader.
     pub(crate) has_caught_up: bool,
     pub(crate) has_membership: bool,
+    /// Whether an empty node responds in its place. If that lasts, it has lost its disk.
+    pub(crate) is_empty: bool,
     pub(crate) has_lost_disk: bool,
     /// Whether the data groups can do without its former disk.
     pub(crate) is_repair_allowed: bool,

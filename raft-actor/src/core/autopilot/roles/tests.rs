@@ -245,3 +245,12 @@ fn a_stranded_leader_lends_its_vote_only_to_a_spare_that_has_applied_the_entry()
     let loan = MembershipChange::new().promote(NodeId(5)).demote(NodeId(1));
     assert!(matches!(next_change(&cluster), Some(Ok(Action::Change { change, .. })) if change == loan));
 }
+
+#[test]
+fn a_node_that_has_just_returned_empty_waits_for_no_spare() {
+    let (model, node) = (Model::new(3, 3, 0), NodeId(2));
+    let mut cluster = model.cluster(&[(node, Silent)].into()).unwrap();
+    assert_eq!(next_change(&cluster).unwrap().err(), Some(Wait::Spare(node)));
+    cluster.observed.get_mut(&node).unwrap().is_empty = true;
+    assert_eq!(next_change(&cluster).unwrap().err(), Some(Wait::Volume(node)));
+}
