@@ -1,5 +1,7 @@
 //! The book's recipe for a transfer between shards. Accounts can be overdrawn, so all balances add up to 0.
 
+#![allow(unreachable_pub, reason = "the book shows these types as part of a library")]
+
 use std::collections::BTreeMap;
 
 use raft_actor::{
