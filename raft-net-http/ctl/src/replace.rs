@@ -107,17 +107,19 @@ fn check_spares(operator: &Operator, old: NodeId, new: NodeId, json: bool) -> Re
     // The command reports a cluster that does not respond later, with more detail.
     let of_all = operator.groups_health().ok().flatten().map(|(_, health)| health);
     let health = of_all.or_else(|| Some(operator.cluster_health().ok()?.1)).unwrap_or_default();
-    if let Some(other) = health.lent_data.get(&old).filter(|other| **other != new) {
-        note(
-            &format!("warning: node {old} has lent its data groups to node {other}, which keeps them"),
-            json,
-        );
-    }
     if let Some(other) = health.successors.get(&old).filter(|other| **other != new) {
         return Err(format!(
             "node {other} is already taking over the data groups of node {old}; run `raftctl shard drain \
              {old}` instead"
         ));
+    }
+    if let Some(other) = health.lent_data.get(&old).filter(|other| **other != new) {
+        if health.successors.get(other) == Some(&old) {
+            return Err(format!(
+                "node {old} is getting its data groups back; run `raftctl health --wait` first"
+            ));
+        }
+        note(&format!("warning: node {other} keeps the data groups that node {old} has lent to it"), json);
     }
     let mut pairs = health.stand_ins.iter().chain(&health.successors).filter(|(_, it)| **it == new);
     match (pairs.clone().any(|(node, _)| *node == old), pairs.next()) {
