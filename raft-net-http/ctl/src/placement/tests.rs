@@ -495,7 +495,8 @@ fn after_spread_each_node_leads_one_data_group() {
     }
     for new in [4..7, 7..13] {
         model.finish(&spread_with(new), &mut Random(1));
-        let mut leaders = Vec::from_iter(model.leaders.values().skip(1).copied());
+        let mut leaders =
+            Vec::from_iter(model.layout().data_groups().map(|it| it.1.leadership.clone().unwrap().0));
         leaders.sort_unstable();
         assert_eq!(leaders, Vec::from_iter(model.layout().nodes()));
     }
