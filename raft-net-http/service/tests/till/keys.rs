@@ -98,7 +98,7 @@ fn at_a_limit_new_keys_are_refused_and_all_else_works() {
         assert_eq!(statuses, [200, 200, 429, 200, 200], "{form:?}");
         assert!(!site.read_all("/metrics").contains("idempotency_keys_full"), "one user raises no alarm");
         assert!(site.pay(1, "anna", "c", "tea", 1).body.contains("`idempotency_user_keys_max`"));
-        eventually(|| site.read_all("/raft/v1/health").contains("user_keys_full").then_some(()));
+        eventually(|| site.read_all("/raft/v1/cluster").contains("user_keys_full").then_some(()));
         assert_eq!(site.pay(1, "ben", "b", "tea", 1).json()["done"], "no");
         eventually(|| site.read_all("/metrics").contains("idempotency_keys_full").then_some(()));
 
