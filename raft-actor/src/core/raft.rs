@@ -44,16 +44,25 @@ impl Raft {
     ///
     /// If `now` is earlier than in the last call, the core uses the time of the last call.
     pub fn step_batch(&mut self, now: Time, inputs: impl IntoIterator<Item = Input>, effects: &mut Effects) {
-        let Raft { protocol, autopilot } = self;
-        protocol.begin_step(now, effects);
+        self.protocol.begin_step(now, effects);
         let mut has_tick = false;
         for input in inputs {
             has_tick |= matches!(input, Input::Tick);
-            if let Some(action) = autopilot.notice(protocol, &input) {
-                protocol.perform(action);
-            }
-            protocol.handle(input);
+            self.handle(input);
         }
+        self.conclude(has_tick, effects);
+    }
+
+    // These two methods are not generic, so this crate compiles them, and can inline their calls.
+    fn handle(&mut self, input: Input) {
+        if let Some(action) = self.autopilot.notice(&self.protocol, &input) {
+            self.protocol.perform(action);
+        }
+        self.protocol.handle(input);
+    }
+
+    fn conclude(&mut self, has_tick: bool, effects: &mut Effects) {
+        let Raft { protocol, autopilot } = self;
         protocol.decide(has_tick);
         autopilot.watch(protocol);
         if let Some(action) = autopilot.move_leadership(protocol) {

@@ -39,6 +39,7 @@ pub(super) struct Autopilot {
 }
 
 impl Autopilot {
+    #[inline]
     pub(super) fn watch(&mut self, view: &Protocol) {
         if view.is_heartbeat_due() {
             self.health.watch(view);
@@ -46,6 +47,7 @@ impl Autopilot {
     }
 
     /// Roles change at heartbeats, or on request, so that the other steps stay cheap.
+    #[inline]
     pub(super) fn change_roles(&mut self, view: &Protocol) -> Option<Action> {
         if self.take_over.is_none() && !(view.is_heartbeat_due() && may_change_roles(view)) {
             return None;
@@ -54,6 +56,7 @@ impl Autopilot {
         next_change(&self.cluster(view, take_over))?.ok()
     }
 
+    #[inline]
     pub(super) fn move_leadership(&mut self, view: &Protocol) -> Option<Action> {
         let turn = self.turn.take();
         if view.role() != Role::Leader {

@@ -51,6 +51,7 @@ impl Tagged for Stuck {
 
 impl Autopilot {
     /// Sees each input before the protocol does.
+    #[inline]
     pub(crate) fn notice(&mut self, view: &Protocol, input: &Input) -> Option<Action> {
         match input {
             Input::Receive { from, message: Message::Extension(extensions), .. } => {

@@ -35,6 +35,7 @@ impl Protocol {
         mem::swap(&mut self.effects, effects);
     }
 
+    #[inline]
     pub(crate) fn handle(&mut self, input: Input) {
         match input {
             Input::Tick => {}
@@ -107,6 +108,7 @@ impl Protocol {
     }
 
     /// Draws all conclusions from the inputs and the time.
+    #[inline]
     pub(crate) fn decide(&mut self, has_tick: bool) {
         // Check timeouts only after the inputs. If this node was paused, messages from the leader may be
         // among them.
@@ -135,6 +137,7 @@ impl Protocol {
         self.update_peers();
     }
 
+    #[inline]
     pub(crate) fn end_step(&mut self, effects: &mut Effects) {
         self.leave_if_removed();
         self.confirm_reads();
