@@ -20,10 +20,10 @@ pub(crate) struct Acknowledged {
 }
 
 impl Torture {
-    pub(crate) fn write_to_repeat(&mut self) -> Result<Acknowledged> {
+    pub(crate) fn write_to_repeat(&mut self, has_key: bool) -> Result<Acknowledged> {
         let key = random_key();
         let command = json!(Command::Increment { key: key.to_owned() });
-        let headers = match fastrand::bool() {
+        let headers = match has_key {
             true => vec![("idempotency-key", fastrand::u128(..).to_string())],
             false => self.open_session(&command)?,
         };

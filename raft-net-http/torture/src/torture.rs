@@ -125,10 +125,10 @@ impl Torture {
                 node = node % NODES + 1;
             }
             println!("{:>5} s: {fault:?}, node {node}", began.elapsed().as_secs());
-            let write = self.write_to_repeat()?;
+            let writes = [self.write_to_repeat(true)?, self.write_to_repeat(false)?];
             self.cause(fault, node)?;
             self.await_health(NODES)?;
-            self.repeat(write)?;
+            writes.into_iter().try_for_each(|write| self.repeat(write))?;
             self.await_writes()?;
         }
         Ok(())

@@ -101,6 +101,7 @@ fn a_committed_hold_keeps_its_command_from_the_state_machine_until_the_next_lead
     let mut raft = follower();
     let hold = Entry::new(id(4), Payload::Membership(decided(Verdict::Held).into()));
     receive(&mut raft, Message::AppendEntries(append(vec![hold], 4)));
+    flush(&mut raft);
     assert_eq!(raft.last_applicable(), LogIndex(1));
     elect(&mut raft);
     acknowledge(&mut raft);
