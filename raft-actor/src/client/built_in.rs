@@ -51,7 +51,7 @@ impl<S: BatchStateMachine> Node<Sessions<S>> {
     }
 }
 
-/// Lets the status report it if the output says that there is no room for a key.
+/// Records a refused key for the status.
 pub(crate) fn note_refusal<S: BatchStateMachine, O>(node: &Node<S>, output: &SessionOutput<O>) {
     if let SessionOutput::Refused(error) = output {
         node.0.note_refusal(error);

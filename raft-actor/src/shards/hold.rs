@@ -4,7 +4,7 @@
 //! It acknowledges no event that it has sent since, so an event that the backup lacks at its receiver is
 //! still in its outbox. Neither rule waits for a running delivery.
 //!
-//! A hold is a lease in each node's memory, so it needs no disk space, and can't outlive its backup. It can
+//! A hold is a lease in each node's memory, so it needs no disk space, and ends unless it is renewed. It can
 //! lapse early, so the backup checks that no node has delivered, and that every group's leader responds.
 
 use std::{

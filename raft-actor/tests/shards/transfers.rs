@@ -11,6 +11,7 @@ use raft_actor::{
     shards::{MapChange, ShardedBackup},
 };
 use raft_actor_testkit::{Network, SimRuntime, seeds};
+use tokio::sync::Semaphore;
 
 use super::{
     backups::file_with,
@@ -136,6 +137,30 @@ fn deliveries_continue_after_a_backup_is_cancelled_loses_its_node_or_stalls() {
         let (_, node) = cluster.restart_as(NodeId(1)).await;
         cluster.sleep(21_000).await;
         assert_eq!(total(&node).await, 0);
+    });
+}
+
+#[test]
+fn an_event_that_arrives_during_a_backup_stays_in_its_outbox() {
+    static ARRIVALS: Semaphore = Semaphore::const_new(0);
+    simulate(1, async |simulator| {
+        let slow = |node: &BankNode| {
+            let send = |_: FeedEvent<(String, u32)>| async { Ok(ARRIVALS.acquire().await.map(drop)?) };
+            node.deliver_outbox("credits", send);
+        };
+        let (cluster, node) = start(&simulator, slow).await;
+        let waiting = async || {
+            cluster.sleep(3000).await;
+            let groups = cluster.groups(2).status().await;
+            groups.values().flat_map(|it| it.outboxes.values()).map(|it| it.waiting).sum::<u64>()
+        };
+        node.write(transfer(1, 2, 0)).await.unwrap().unwrap();
+        assert_eq!(waiting().await, 1);
+        let backup = half_done(&cluster, &node).await;
+        ARRIVALS.add_permits(1);
+        assert_eq!(waiting().await, 2);
+        finish(backup).await.unwrap();
+        assert_eq!(waiting().await, 0);
     });
 }
 

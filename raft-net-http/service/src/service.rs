@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc};
 
 use raft_actor::{
     BatchStateMachine, ClusterTime, Consistency, FeedEvent, FeedReader, Node, Queries, SerdeMachine,
-    Sessions, StateMachineError, client::Connection, sessions::SessionCommand, status::Alarm,
+    Sessions, StateMachineError, sessions::SessionCommand, status::Alarm,
 };
 use raft_actor_admin::{Admin, prometheus_client::registry::Registry};
 use raft_actor_client::error::Done;
@@ -164,19 +164,6 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
         let state = self.state;
         let look = move |sessions: &Sessions<M>, now| look(state(sessions.machine()), now);
         Ok(self.node.read_with_time(Consistency::Linearizable, look).await?)
-    }
-
-    /// Returns the answer to a query, as [`ShardedService::query`](crate::ShardedService::query) does. So a
-    /// handler that reads this way also works with shards. The read is linearizable.
-    ///
-    /// # Errors
-    ///
-    /// The same as [`Service::read`].
-    pub async fn query(&self, query: M::Query) -> Result<M::Answer, Error>
-    where
-        M: Queries,
-    {
-        Ok(Connection::query(&self.node, Consistency::Linearizable, query).await?)
     }
 
     /// Calls `look` on the local state, and again after each batch of commands, until it returns `Some`.

@@ -62,7 +62,7 @@ struct State {
     batch_bytes: usize,
     /// `None` once that batch has ended.
     last_sent: Option<Instant>,
-    /// When each batch has left, after the last one with a response. Earlier ones wait only for their items.
+    /// The send times of the batches that are newer than the last one with a response.
     unanswered: VecDeque<Instant>,
     last_refused: Option<Instant>,
 }

@@ -6,8 +6,8 @@ use crate::{core::protocol::Action, membership::MembershipChange, types::NodeId}
 
 impl Cluster<'_> {
     pub(super) fn repair_lost_disk(&self) -> Next {
-        let lost = self.observed.iter().filter(|(_, it)| it.is_empty || it.has_lost_disk);
-        first_step(lost.filter(|_| self.wanted.repairs_disks).map(|(&node, member)| {
+        let lost = self.observed.iter().filter(|(_, it)| it.is_empty && self.wanted.repairs_disks);
+        first_step(lost.map(|(&node, member)| {
             // The volume may only be unmounted, and have the last copy of a data group.
             if !member.has_lost_disk {
                 Some(Err(Wait::Volume(node)))

@@ -44,6 +44,7 @@ fn observe(faults: &Faults, node: NodeId) -> Member {
         has_state: works,
         has_caught_up: works,
         has_membership: works,
+        is_empty: fault == Some(LostDisk),
         has_lost_disk: fault == Some(LostDisk),
         is_repair_allowed: true,
         ..Member::default()

@@ -49,7 +49,7 @@ impl Protocol {
         })
     }
 
-    /// Returns whether the next leader would need this node's vote, which can't be stored before a purge.
+    /// Returns whether the next leader would need this node's vote, which waits behind a stuck purge.
     /// The group would then have no leader, and reads would fail, too.
     fn would_block_election(&self) -> bool {
         let can_vote = |node| {
