@@ -34,6 +34,7 @@ async fn delay_write(runtime: SharedRuntime, write_time: WriteTime) -> Result<()
 }
 
 struct SlowDisks {
+    cluster: MixedCluster,
     runtime: SharedRuntime,
     nodes: BTreeMap<NodeId, Node<Sum>>,
     write_times: BTreeMap<NodeId, WriteTime>,
@@ -51,9 +52,9 @@ impl SlowDisks {
     ) -> SlowDisks {
         let cluster = MixedCluster::new(simulator, count, Config::default());
         let runtime = cluster.runtime.clone();
-        let mut test = SlowDisks { runtime, nodes: BTreeMap::new(), write_times: BTreeMap::new() };
+        let mut test = SlowDisks { cluster, runtime, nodes: BTreeMap::new(), write_times: BTreeMap::new() };
         for id in (1..=count).map(NodeId) {
-            let write_time = Arc::new(Mutex::new(write_time(id)));
+            let (cluster, write_time) = (&test.cluster, Arc::new(Mutex::new(write_time(id))));
             let (slow, clock) = (write_time.clone(), test.runtime.clone());
             let before_write = move || delay_write(clock.clone(), slow.clone());
             let log = HookedLog { log: cluster.log(id.0), before_write };
@@ -264,4 +265,27 @@ fn a_shutdown_waits_at_most_ten_seconds_for_a_stalled_disk() {
         assert_eq!(test.nodes[&other].shutdown().await, ShutdownOutcome::Clean);
         assert_eq!(test.nodes[&other].stopped().await, None);
     });
+}
+
+#[test]
+fn a_slow_election_does_not_delay_the_failover_after_the_disks_have_recovered() {
+    let longest = Config::default().election_timeout_max;
+    for seed in 0..seeds(4) {
+        simulate(seed, async |simulator| {
+            let test = SlowDisks::start_on(&simulator, 5, |_| longest * 3).await;
+            test.leader().await;
+            test.wait(longest * 60).await;
+            test.nodes.keys().for_each(|id| test.write_time(*id, Duration::ZERO));
+            let leader = test.leader().await;
+            if seed % 2 == 0 {
+                test.write_for(leader, longest).await;
+            }
+            // The next node in turn would not wait for the random part of its timeout.
+            for node in [leader.0 % 5 + 1, leader.0] {
+                test.cluster.crash(node);
+            }
+            let survivor = NodeId((leader.0 + 1) % 5 + 1);
+            assert!(test.write_for(survivor, longest * 2).await > 0, "seed {seed}");
+        });
+    }
 }

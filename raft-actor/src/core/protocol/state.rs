@@ -234,8 +234,10 @@ pub(super) struct Disk {
     pub(super) behind_since: Option<Time>,
     /// When the last term and vote were sent to the disk.
     pub(super) vote_sent: Time,
-    /// How long the disk took to flush that term and vote.
+    /// How long the disk took to flush that term and vote, or any later write if that was faster.
     pub(super) vote_took: Duration,
+    /// When the disk last completed a write.
+    pub(super) completed: Time,
 }
 
 /// The entries that the state machine has received but not applied yet. Their number and size are limited.

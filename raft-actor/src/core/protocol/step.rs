@@ -198,6 +198,8 @@ impl Protocol {
         let acknowledgeable = self.acknowledgeable();
         let was_hard_state_flushed = self.hard_state_is_flushed();
         if self.log.complete(sequence) {
+            let took = self.disk.busy_since.map_or(self.disk.vote_took, |since| self.now.since(since));
+            (self.disk.vote_took, self.disk.completed) = (self.disk.vote_took.min(took), self.now);
             // A slow disk that still completes writes does not count as hanging.
             self.disk.busy_since = (!self.log.is_idle()).then_some(self.now);
             self.disk.behind_since = None;

@@ -355,7 +355,10 @@ impl Protocol {
     /// than the election timeouts (Raft §5.6).
     fn random_part(&self, span: Duration) -> Duration {
         let slowest = self.config.election_timeout_max.saturating_mul(SLOWEST_VOTE);
-        span.max(self.disk.vote_took.min(slowest).saturating_mul(VOTES_PER_TIMEOUT))
+        let stretched = self.disk.vote_took.min(slowest).saturating_mul(VOTES_PER_TIMEOUT);
+        // An idle disk may have recovered. If it has not, the next vote shows that.
+        let is_outdated = self.now.since(self.disk.completed) > stretched.saturating_mul(2);
+        if is_outdated { span } else { span.max(stretched) }
     }
 
     /// Returns how many other voters start an election before `node` if `leader` is lost, and the number
