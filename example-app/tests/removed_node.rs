@@ -22,3 +22,17 @@ fn a_removed_node_says_so_and_names_the_members() {
         result.is_err() && is_expected
     });
 }
+
+#[test]
+fn a_node_that_has_missed_its_removal_refuses_writes() {
+    let mut cluster = Cluster::started(PROGRAM, 3);
+    repeat(&cluster, "health");
+    assert_eq!(cluster.put(3, "key", "value").0, 200);
+    cluster.signal(3, "TERM");
+    repeat(&cluster, "member remove 3");
+    cluster.restart();
+    wait_until(Duration::from_secs(60), "node 3 to refuse", || {
+        cluster.status(3).is_some()
+            && cluster.put(3, "key", "value").1.to_string().contains("no longer a member")
+    });
+}

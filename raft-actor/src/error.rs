@@ -75,7 +75,7 @@ pub enum WriteError {
     /// The write was not applied: the client could not connect to a node in another process, the shard of
     /// the write is unavailable, or the disks are full.
     /// What to do: Start the node, correct its address, or free disk space. If a shard is moving, retry after
-    /// a moment.
+    /// a moment. If the node was removed, use another one.
     #[error("{reason}")]
     Unreachable {
         /// The address of the node, and the problem.

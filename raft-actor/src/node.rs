@@ -166,7 +166,7 @@ pub(crate) struct Shared {
     machine_type: &'static MachineType,
     pub(crate) config: Config,
     pub(crate) runtime: SharedRuntime,
-    expected_peers: Arc<ExpectedPeers>,
+    pub(crate) expected_peers: Arc<ExpectedPeers>,
     pub(crate) consensus: Addr<ToConsensus>,
     applier: Addr<ToApplier>,
     log_store: Addr<ToLogStore>,

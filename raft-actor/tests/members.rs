@@ -6,7 +6,7 @@ use raft_actor::{
     error::StartError,
     membership::{ChangeError, MembershipChange},
     node::Node,
-    runtime::SharedRuntime,
+    runtime::{SharedRuntime, timeout},
     types::{NodeId, Role},
 };
 use raft_actor_testkit::{MemoryLog, Network};
@@ -176,4 +176,28 @@ fn a_node_with_an_empty_disk_needs_members_or_join_mode() {
         node.shutdown().await;
         assert_eq!(node.remove_member(NodeId(1)).await, Err(ChangeError::Stopped));
     });
+}
+
+#[test]
+fn a_removed_node_holds_no_request_and_serves_again_once_it_is_added() {
+    for offset in 0..3 {
+        simulate(offset, async |simulator| {
+            let test = TestCluster::running(&simulator).await;
+            let id = (test.cluster.leader().await.0 + offset) % 3 + 1;
+            let (removed, other) = (test.node(id), test.node(id % 3 + 1));
+            other.remove_member(NodeId(id)).await.unwrap();
+            let mut sum = 0;
+            for _ in 0..300 {
+                match timeout(&*simulator, Duration::from_millis(500), removed.write(1)).await.unwrap() {
+                    Ok(_) => sum += 1,
+                    Err(error) => assert!(error.to_string().contains("no longer a member"), "{error}"),
+                }
+                test.cluster.sleep(Duration::from_millis(10)).await;
+            }
+            assert!(removed.catch_up().await.unwrap_err().to_string().contains("no longer a member"));
+            other.add_voter(NodeId(id), address(id)).await.unwrap();
+            removed.write(1).await.unwrap();
+            assert_eq!(test.sum_on(id).await, sum + 1);
+        });
+    }
 }

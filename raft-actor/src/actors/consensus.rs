@@ -415,6 +415,13 @@ impl Consensus {
             if self.database.damage.is_some() {
                 self.turn_clients_away();
             }
+            if self.peers.is_removed {
+                // It may just have been added again.
+                self.peers.follow_removal(&self.raft, now);
+            }
+            if self.peers.is_removed {
+                self.clients.reject_as_removed();
+            }
             if !self.clients.new_writes.is_empty() {
                 self.reject_impossible_writes();
             }
@@ -477,6 +484,7 @@ impl Consensus {
                 .follow_commit(self.raft.commit_index(), now.after(self.config.request_timeout));
         }
         self.clients.expire(self.reports.storage.log_full(), &self.raft, now);
+        self.peers.follow_removal(&self.raft, now);
         self.check_halt(now);
         self.reports.check_state_machine(&self.raft, now);
         if self.raft.apply_stalled_for(now) >= Some(self.config.request_timeout) {

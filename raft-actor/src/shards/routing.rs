@@ -28,7 +28,7 @@ use crate::{
     Consistency,
     client::{adapt_open, answer_too_large, failed_query},
     config::Config,
-    error::{ReadError, WriteError},
+    error::{ReadError, WriteError, wording::NO_MEMBER},
     groups::Groups,
     node::{AnyNode, Node},
     runtime::{Backoff, SharedRuntime, Watch, on_worker, sleep, timeout},
@@ -133,12 +133,18 @@ impl Router {
     /// Returns this node's copy of the map. After a start, waits for the first copy.
     pub(super) async fn known_map(&self) -> Result<Arc<ShardMap>, WriteError> {
         if self.map.get().shards.is_empty() {
+            self.check_membership()?;
             let known = self.map.wait_for(|map| !map.shards.is_empty());
             timeout(self.runtime(), self.config.request_timeout, known).await.ok_or_else(|| {
                 unreachable("this node has not received the shard map yet; check that group 0 has a leader")
             })?;
         }
         Ok(self.map.get())
+    }
+
+    /// A removed node receives no further map, so waiting would not help its requests.
+    fn check_membership(&self) -> Result<(), WriteError> {
+        if self.map_node.0.expected_peers.is_removed() { Err(unreachable(NO_MEMBER)) } else { Ok(()) }
     }
 
     /// Waits until this node has a newer map than `known`.
@@ -190,6 +196,7 @@ impl Router {
             if self.map_node.has_stopped() {
                 return Err(WriteError::Stopped);
             }
+            self.check_membership()?;
             if runtime.now() >= deadline {
                 return Err(error);
             }

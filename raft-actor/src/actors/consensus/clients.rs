@@ -21,11 +21,14 @@ use self::{
 };
 use super::peers::Peers;
 use crate::{
-    actors::messages::{ChangeResult, Read, Waiter},
+    actors::messages::{ChangeResult, Consistency, Read, Waiter},
     config::Config,
     core::{Input, Raft},
     entry::SnapshotMeta,
-    error::{ReadError, SnapshotError, WriteError, wording::cannot_decode},
+    error::{
+        ReadError, SnapshotError, WriteError,
+        wording::{NO_MEMBER, cannot_decode},
+    },
     membership::{ChangeError, MembershipChange, TransferError},
     message::{ForwardMembershipChange, ForwardWrites, Message},
     runtime::{Permits, Watch},
@@ -191,6 +194,17 @@ impl Clients {
     pub(super) fn reject_writes(&mut self, reason: &str, is_affected: impl Fn(&Bytes) -> bool) {
         for write in self.new_writes.extract_if(.., |write| is_affected(&write.command)) {
             write.reject(WriteError::Unreachable { reason: reason.to_owned() });
+        }
+    }
+
+    /// Rejects the requests that would wait for a leader, because this node is no member.
+    pub(super) fn reject_as_removed(&mut self) {
+        if self.forwards {
+            self.new_writes.extend(self.forwarding.take_waiting());
+            self.reject_writes(NO_MEMBER, |_| true);
+        }
+        for read in self.new_reads.extract_if(.., |read| read.consistency != Consistency::Local) {
+            read.answer(Err(ReadError::Unreachable { reason: NO_MEMBER.to_owned() }));
         }
     }
 

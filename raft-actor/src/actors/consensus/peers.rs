@@ -12,13 +12,17 @@ mod identity;
 mod moves;
 mod outdated_members;
 mod rejections;
+mod removal;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use self::{addresses::Addresses, moves::Moves, outdated_members::OutdatedMembers, rejections::Rejections};
+use self::{
+    addresses::Addresses, moves::Moves, outdated_members::OutdatedMembers, rejections::Rejections,
+    removal::Removal,
+};
 use crate::{
     actors::{expected_disk::ExpectedDisk, messages::ToReplicator},
     config::Config,
@@ -45,6 +49,9 @@ pub(crate) struct Peers {
     moves: Moves,
     outdated_members: OutdatedMembers,
     pub(super) rejections: Rejections,
+    removal: Removal,
+    /// Whether this node refuses requests, because it is no member anymore.
+    pub(super) is_removed: bool,
 }
 
 struct Peer {
@@ -78,6 +85,8 @@ impl Peers {
             moves: Moves::default(),
             outdated_members: OutdatedMembers::new(config),
             rejections: Rejections::new(config),
+            removal: Removal::new(config),
+            is_removed: false,
         };
         peers.follow_members(raft);
         peers
@@ -104,6 +113,11 @@ impl Peers {
             self.announce_address(*node, raft);
         }
         self.update_expected(raft);
+    }
+
+    pub(crate) fn follow_removal(&mut self, raft: &Raft, now: Time) {
+        self.is_removed = self.removal.follow(raft, now);
+        self.expected.lock().is_removed = self.is_removed;
     }
 
     /// Closes the connections to nodes that are not peers of the core. A reply opens one again.
@@ -145,6 +159,7 @@ impl Peers {
     ) {
         if self.connected.contains_key(&node) {
             self.set_reachable(node, true);
+            self.removal.refused_by.take_if(|peer| *peer == node);
             self.addresses.connected(node, address, disk);
             self.update_route(node, raft);
             self.announce_address(node, raft);
@@ -295,6 +310,7 @@ struct Expected {
     nodes: Option<BTreeSet<NodeId>>,
     disks: BTreeMap<NodeId, Arc<ExpectedDisk>>,
     own_disk: u64,
+    is_removed: bool,
 }
 
 impl ExpectedPeers {
@@ -308,6 +324,10 @@ impl ExpectedPeers {
 
     pub(crate) fn disk_of(&self, node: NodeId) -> Option<Arc<ExpectedDisk>> {
         self.lock().disks.get(&node).cloned()
+    }
+
+    pub(crate) fn is_removed(&self) -> bool {
+        self.lock().is_removed
     }
 
     pub(crate) fn own_disk(&self) -> u64 {

@@ -144,6 +144,7 @@ impl Peers {
         now: Time,
     ) {
         if !raft.standing().is_empty {
+            self.removal.refused_by = Some(peer);
             return;
         }
         let identity = SenderIdentity::default();
