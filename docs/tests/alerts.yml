@@ -175,6 +175,23 @@ tests:
         eval_time: 15m
         exp_samples:
           - { labels: '{alertname="RaftBackupOld"}', value: 1 }
+  - name: no first backup, a backup with a future date, and regular backups
+    interval: 5m
+    input_series:
+      - { series: 'raft_has_leader{job="a",instance="1"}', values: 1x600 }
+      - { series: 'raft_has_leader{job="b",instance="1"}', values: 1x600 }
+      - { series: 'raft_backup_timestamp_seconds{job="b",instance="1"}', values: 9000000x600 }
+      - { series: 'raft_has_leader{job="c",instance="1"}', values: 1x600 }
+      - { series: 'raft_backup_timestamp_seconds{job="c",instance="1"}', values: 0+300x600 }
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftBackupOld"})
+        eval_time: 47h
+        exp_samples: []
+      - expr: count by (job) (ALERTS{alertname="RaftBackupOld"})
+        eval_time: 49h
+        exp_samples:
+          - { labels: '{job="a"}', value: 1 }
+          - { labels: '{job="b"}', value: 1 }
   - name: a scheduled backup is overdue
     interval: 1m
     input_series:

@@ -25,10 +25,18 @@ pub(super) struct Attempt<'a> {
     pub(super) now: u64,
     pub(super) interval_seconds: u64,
     pub(super) keep: u64,
-    /// A backup of this node that may exist, but has not passed the verification. It outlasts the attempt.
-    pub(super) unverified: &'a mut Option<Name>,
+    pub(super) memory: &'a mut Memory,
     /// Publishes an event.
     pub(super) report: &'a dyn Fn(String),
+}
+
+/// What a node remembers between its attempts.
+#[derive(Default)]
+pub(super) struct Memory {
+    /// A backup of this node that may exist, but has not passed the verification.
+    unverified: Option<Name>,
+    /// The backups that have existed before their interval, so they are older than their dates.
+    postdated: BTreeSet<Name>,
 }
 
 impl Attempt<'_> {
@@ -36,7 +44,10 @@ impl Attempt<'_> {
     /// have stopped before it has verified the file.
     pub(super) fn current(&mut self, members: &Membership) -> io::Result<Option<Name>> {
         self.discard_unverified()?;
-        let mut names: Vec<Name> = self.list()?;
+        let is_postdated = |name: &Name| !self.has_begun(name) || self.memory.postdated.contains(name);
+        let (postdated, mut names): (Vec<Name>, Vec<Name>) =
+            self.list_all()?.into_iter().partition(is_postdated);
+        self.memory.postdated = BTreeSet::from_iter(postdated);
         names.retain(|name| self.interval_of(name.seconds) == self.interval_of(self.now));
         for name in Lineage::of(members).select(self.destination, names)?.own {
             match self.verify(&name) {
@@ -63,28 +74,34 @@ impl Attempt<'_> {
             return Err(io::Error::other(format!("{file} exists")));
         }
         // An upload can succeed although its last response is lost.
-        *self.unverified = Some(name);
+        self.memory.unverified = Some(name);
         let saved = self.destination.save(&file, pieces).inspect_err(|error| {
-            self.unverified.take_if(|_| error.kind() == io::ErrorKind::AlreadyExists);
+            self.memory.unverified.take_if(|_| error.kind() == io::ErrorKind::AlreadyExists);
         });
         let verified = saved.and_then(|()| match self.verify(&name)? {
             (stored, bytes) if stored.snapshot.id == header.snapshot.id => Ok(bytes),
             _ => Err(io::Error::other(format!("another cluster with the same id has written {file}"))),
         });
         let bytes: u64 = verified.inspect_err(|_| _ = self.discard_unverified())?;
-        *self.unverified = None;
+        self.memory.unverified = None;
         let reason = "the destination had no backup of the current backup_interval";
         tracing::info!(target: LOG_TARGET, to = self.to, file, bytes, reason, "saved and verified a backup");
         (self.report)(format!("saves the backup {file}, because {reason}"));
         Ok(name)
     }
 
-    /// Returns the backups with this cluster id. Those of future intervals neither count nor expire, so a
-    /// wrong clock can't stop the backups.
-    fn list(&self) -> io::Result<Vec<Name>> {
+    fn list_all(&self) -> io::Result<Vec<Name>> {
         let names = self.destination.list()?.into_iter().filter_map(|name| Name::parse(&name));
-        let has_begun = |name: &Name| self.interval_of(name.seconds) <= self.interval_of(self.now);
-        Ok(names.filter(|name| name.cluster == self.cluster && has_begun(name)).collect())
+        Ok(names.filter(|name| name.cluster == self.cluster).collect())
+    }
+
+    /// Omits the backups of future intervals, which must neither expire nor make others expire.
+    fn list(&self) -> io::Result<Vec<Name>> {
+        Ok(self.list_all()?.into_iter().filter(|name| self.has_begun(name)).collect())
+    }
+
+    fn has_begun(&self, name: &Name) -> bool {
+        self.interval_of(name.seconds) <= self.interval_of(self.now)
     }
 
     fn interval_of(&self, seconds: u64) -> u64 {
@@ -136,7 +153,7 @@ impl Attempt<'_> {
     /// Deletes that backup only if it is damaged, because other nodes may have verified it in the meantime.
     /// A read error fails the attempts of its interval, so that retries don't fill the destination.
     fn discard_unverified(&mut self) -> io::Result<()> {
-        let Some(name) = *self.unverified else { return Ok(()) };
+        let Some(name) = self.memory.unverified else { return Ok(()) };
         let exists: bool = self.destination.list()?.contains(&name.to_string());
         if let Some(error) = exists.then(|| self.verify(&name).err()).flatten() {
             if error.kind() != io::ErrorKind::InvalidData {
@@ -144,13 +161,13 @@ impl Attempt<'_> {
                     return Err(error);
                 }
                 tracing::warn!(target: LOG_TARGET, to = self.to, %error, "leaving a backup unverified");
-                *self.unverified = None;
+                self.memory.unverified = None;
                 return Ok(());
             }
             let failed = |error| io::Error::other(format!("cannot delete the unverified {name}: {error}"));
             self.delete(&name, "it has not passed the verification").map_err(failed)?;
         }
-        *self.unverified = None;
+        self.memory.unverified = None;
         Ok(())
     }
 

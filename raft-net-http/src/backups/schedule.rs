@@ -24,7 +24,7 @@ use raft_actor_protocol::printable;
 
 use super::{
     LOG_TARGET,
-    attempt::{Attempt, with_header},
+    attempt::{Attempt, Memory, with_header},
     destination::Destination,
     directory::share_disk,
     lineage::has_incarnations,
@@ -94,7 +94,7 @@ impl Schedule {
         let location: &Location = self.location.as_ref().map_err(|problem| io::Error::other(*problem))?;
         let nodes = nodes.ok_or_else(|| io::Error::other("the server runs neither a `Node` nor `Groups`"))?;
         let source = Source::new(nodes, cluster)?;
-        let (mut done, mut unverified, pause_max) = (None, None, RETRY_MAX.min(self.interval));
+        let (mut done, mut memory, pause_max) = (None, Memory::default(), RETRY_MAX.min(self.interval));
         let (mut retry_at, mut backoff) = (Instant::now(), Backoff::new(RETRY_MIN, pause_max));
         // Each retry of the retention reads the whole backup again.
         let mut retention_backoff = Backoff::new(RETRY_MIN, self.interval);
@@ -128,7 +128,7 @@ impl Schedule {
             let attempt = || {
                 let destination = location.open(&format!("cluster{}-node{}", cluster.0, node.id().0))?;
                 progress.set_local_notice(local_notice(location, data));
-                self.attempt(&*destination, &location.to_string(), &source, &*node, now, &mut unverified)
+                self.attempt(&*destination, &location.to_string(), &source, &*node, now, &mut memory)
             };
             // The S3 client panics on some invalid variables.
             let result = catch_unwind(AssertUnwindSafe(attempt));
@@ -182,7 +182,7 @@ impl Schedule {
         source: &Source,
         node: &dyn AnyNode,
         now: Duration,
-        unverified: &mut Option<Name>,
+        memory: &mut Memory,
     ) -> io::Result<(Name, io::Result<()>)> {
         let mut attempt = Attempt {
             destination,
@@ -191,7 +191,7 @@ impl Schedule {
             now: now.as_secs(),
             interval_seconds: self.interval.as_secs(),
             keep: self.keep,
-            unverified,
+            memory,
             report: &|action| node.publish_self_repair(action),
         };
         let members = || source.runtime.block_on(node.membership());

@@ -203,9 +203,13 @@ fn describe_backups(destination: &dyn Destination, place: &str) -> io::Result<Op
     let (mut newest, mut warnings): (String, String) = Default::default();
     for with_id in names.chunk_by(|one, other| one.cluster == other.cluster) {
         let (clusters, unreadable) = lineages(destination, with_id);
-        // A wrong clock can date a backup in the future.
-        let choices = clusters.iter().map(|all| *all.iter().find(|it| it.seconds <= now).unwrap_or(&all[0]));
-        let choices: Vec<Name> = choices.collect();
+        // The log needs no clock. With shards, many backups have the same index.
+        let order = |name: &Name| (name.index, name.seconds <= now, name.seconds);
+        let choices = Vec::from_iter(clusters.iter().filter_map(|all| all.iter().copied().max_by_key(order)));
+        let future = with_id.iter().filter(|name| name.seconds > now).count();
+        if future > 0 {
+            warnings += &format!("{future} file(s) have a future date, so a clock is or was wrong; ");
+        }
         if choices.len() > 1 {
             let size = |name: &Name| Ok(format!("{name} has {} bytes", destination.size(&name.to_string())?));
             warnings += &format!(

@@ -106,10 +106,15 @@ groups:
       - alert: RaftBackupOld
         # RaftAlarm reports a failing scheduled backup earlier.
         # A node forgets its last backup when it restarts. Prometheus remembers it.
-        expr: time() - max by (job) (max_over_time(raft_backup_timestamp_seconds[30d])) > 2 * 86400
+        # A date from a fast clock does not count. Without any backup, the cluster gets two days.
+        expr: >-
+          time() - (
+            max by (job) (max_over_time((raft_backup_timestamp_seconds < time() + 3600)[30d:5m]))
+            or (0 * max by (job) (raft_has_leader offset 2d) and on (job) raft_has_leader)
+          ) > 2 * 86400
         labels: { severity: warning }
         annotations:
-          summary: "The last backup of {{ $labels.job }} is more than two days old."
+          summary: "{{ $labels.job }} has no backup from the last two days."
       - alert: RaftManyElections
         # The counter is a sum over the groups of a node, and each group has one role.
         # Transfers for housekeeping don't count. Older releases lack that counter.

@@ -21,6 +21,7 @@ struct Site {
     /// The backups of earlier days can't be read.
     archived_before: Cell<u64>,
     unverified: Cell<Option<Name>>,
+    postdated: Cell<BTreeSet<Name>>,
 }
 
 impl Destination for Site {
@@ -74,23 +75,25 @@ impl Site {
             refuses_reads: false.into(),
             archived_before: 0.into(),
             unverified,
+            postdated: Cell::default(),
         }
     }
 
     fn with<T>(&self, now: u64, act: impl FnOnce(&mut Attempt) -> T) -> T {
-        let (mut unverified, cluster) = (self.unverified.get(), ClusterId(1));
+        let mut memory = Memory { unverified: self.unverified.get(), postdated: self.postdated.take() };
         let (destination, interval_seconds) = (self, DAY);
         let result = act(&mut Attempt {
             destination,
             to: "test",
-            cluster,
+            cluster: ClusterId(1),
             now,
             interval_seconds,
             keep: 2,
-            unverified: &mut unverified,
+            memory: &mut memory,
             report: &drop,
         });
-        self.unverified.set(unverified);
+        self.unverified.set(memory.unverified);
+        self.postdated.set(memory.postdated);
         result
     }
 
@@ -144,6 +147,17 @@ fn a_wrong_clock_neither_stops_backups_nor_deletes_the_newest() {
         site.save(day * DAY, &[7]).unwrap();
     }
     assert_eq!(site.days(), [100, 101, 9000]);
+}
+
+#[test]
+fn the_backup_of_a_fast_clock_does_not_count_when_its_date_arrives() {
+    let site = Site::new();
+    site.save(3 * DAY, &[7]).unwrap();
+    for day in 1..=4 {
+        assert!(site.is_due(day * DAY + 1, &[7]) && site.is_due(day * DAY + 2, &[7]), "{day}");
+        site.save(day * DAY + 2, &[7]).unwrap();
+        assert!(!site.is_due(day * DAY + 3, &[7]), "{day}");
+    }
 }
 
 #[test]
