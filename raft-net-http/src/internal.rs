@@ -1,4 +1,4 @@
-//! Items that are public only for `raft-service`. Any release can change them.
+//! Items that are public only for our other crates. Any release can change them.
 
 pub use crate::{
     api::{
@@ -7,7 +7,10 @@ pub use crate::{
         key::{KeyHeader, content_hash, fingerprint, submit_keyed, submit_keyed_to_shard},
         whole_floats::WholeFloats,
     },
-    common::body_hash::BodyHash,
+    common::{
+        body_hash::BodyHash,
+        head::{get_or_head, head_of_stream},
+    },
     server::{
         Embedded, OtherServer,
         guard::{body::BodyBytesMax, public::PublicPaths},

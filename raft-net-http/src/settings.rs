@@ -35,6 +35,7 @@ mod check;
 mod definition;
 mod drill;
 mod file;
+mod next_start;
 mod ports;
 mod process;
 mod sources;
@@ -47,6 +48,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     error::Error,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use raft_actor::{
@@ -160,6 +162,9 @@ impl Settings {
             values.report(
                 "peer_address: `address` already uses this port; choose another one, or remove the setting",
             );
+        }
+        if let Some(origin) = values.origin.take() {
+            next_start::remember(&settings, origin);
         }
         settings
     }
@@ -363,6 +368,7 @@ impl From<&Settings> for Listen {
         if settings.insecure {
             listen = listen.insecure();
         }
+        listen.next_start = Some(Arc::new(next_start::Started::with(settings)));
         listen.restores = settings.restore.is_some() && !settings.join && !settings.raft.drill;
         let mut members: BTreeMap<NodeId, String> = settings.addresses();
         let address: Option<String> = members.remove(&settings.node_id);

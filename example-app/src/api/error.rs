@@ -275,6 +275,10 @@ impl ResponseError for ApiError {
             false => (self.status == StatusCode::INTERNAL_SERVER_ERROR).then_some("no"),
         };
         let body = ErrorJson { error: &self.text, code: self.code, message: &self.text, done };
-        HttpResponse::build(self.status).content_type("application/json").body(response::json(&body))
+        let mut answer = HttpResponse::build(self.status);
+        if self.status == StatusCode::TOO_MANY_REQUESTS {
+            answer.insert_header(("retry-after", 1));
+        }
+        answer.content_type("application/json").body(response::json(&body))
     }
 }

@@ -77,8 +77,8 @@ pub fn routes<S: BatchStateMachine>(api: web::Data<Api<S>>) -> impl FnOnce(&mut 
         compat::routes::add(config, &api);
         config
             .app_data(api)
-            .service(resource("/version").get(status::version))
-            .service(for_viewers(resource("/health").get(status::health::<S>)))
+            .service(resource("/version").get(status::version).head(status::version))
+            .service(for_viewers(resource("/health").get(status::health::<S>).head(status::health::<S>)))
             .default_service(web::to(|| async { ApiError::not_found().error_response() }));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use actix_web::{HttpResponse, http::StatusCode, web};
+use actix_web::{HttpResponse, body, http::StatusCode, web};
 use raft_actor::{BatchStateMachine, MembershipChange, NodeId, Status, membership::ChangeError};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -11,9 +11,11 @@ use super::{event_stream, json as old};
 use crate::api::{Answer, Api, body::Body, error::ApiError, routes::resource};
 
 pub(crate) fn add<S: BatchStateMachine>(config: &mut web::ServiceConfig, api: &Api<S>) {
-    for route in
-        [resource("/raft/status").get(status::<S>), resource("/raft/events").get(event_stream::open::<S>)]
-    {
+    let no_events = async || HttpResponse::Ok().content_type("text/event-stream").body(body::None::new());
+    for route in [
+        resource("/raft/status").get(status::<S>).head(status::<S>),
+        resource("/raft/events").get(event_stream::open::<S>).head(no_events),
+    ] {
         config.service(route.wrap(api.guard.clone()));
     }
     for route in [

@@ -1,9 +1,12 @@
 //! Log readers, signals, DNS, clients and restrictions of the system cannot stop a node unexpectedly.
 
+mod clock;
 mod connections;
 mod files;
 mod logs;
 mod network;
+mod next_start;
+mod probes;
 mod process_1;
 mod sighup;
 #[cfg(target_arch = "x86_64")]

@@ -22,6 +22,9 @@ const ASK_EVERY: Duration = Duration::from_secs(1);
 const NEEDS_OPERATOR: &str = "the leader lacks `self_repair`, or it needs the setting `join` to be sure that \
     its cluster is the only one; turn these on there, or use `raftctl member add`";
 
+const FIRST_START: &str =
+    "if the cluster does not exist yet, start its first members once with `join = false`";
+
 const NEW_WITNESS: &str = "the cluster has no witness with this id; use `raftctl member add --witness`";
 
 /// The response to a request to join. A refusal contains its cause.
@@ -99,6 +102,15 @@ fn combine(responses: Vec<Admission>) -> Admission {
     Admission::NotYet(causes.join("; "))
 }
 
+/// Called when an empty node starts with `join`.
+pub(super) fn log_wait(node: NodeId, self_repair: bool) {
+    let awaited = if self_repair { "a running cluster" } else { "`raftctl member add`" };
+    tracing::info!(
+        target: LOG_TARGET,
+        %node, "this node is empty and has `join`, so it waits for {awaited}; {FIRST_START}"
+    );
+}
+
 fn log(Status { id: node, addresses, .. }: &Status, admission: &Admission) {
     let printable = |cause: &str| cause.replace(char::is_control, " ");
     match admission {
@@ -107,7 +119,8 @@ fn log(Status { id: node, addresses, .. }: &Status, admission: &Admission) {
             %node, address = addresses.get(node), "this node is a member, and waits for the leader to connect"
         ),
         Admission::NotYet(cause) => {
-            tracing::warn!(target: LOG_TARGET, %node, "this node can't join yet: {}", printable(cause));
+            let cause = printable(cause);
+            tracing::warn!(target: LOG_TARGET, %node, "this node can't join yet: {cause}; {FIRST_START}");
         }
         Admission::Never(cause) => {
             let cause = printable(cause);

@@ -132,7 +132,7 @@ impl Parts {
             true => call(&*runtime, state_machine, initial_state).await?,
             false => (state_machine, None),
         };
-        self.joins |= self.joins_if_empty && state.last() == LogId::ZERO;
+        self.join_if_empty(&state);
         self.joins |= recovered.skips_backup;
         let backup = snapshot.clone().filter(SnapshotMeta::is_backup_before_skip);
         // The node has already given up its own first entry. See `Raft::join_if_yielded`.
@@ -224,6 +224,14 @@ impl Parts {
                 );
             }
         }
+    }
+
+    fn join_if_empty(&mut self, state: &LogState) {
+        let is_empty = state.last() == LogId::ZERO;
+        if self.joins && is_empty && self.group == GroupId(0) {
+            super::joining::log_wait(self.id, self.config.self_repair);
+        }
+        self.joins |= self.joins_if_empty && is_empty;
     }
 
     /// Returns the first write for an empty storage. This write makes the node an initial member of the

@@ -39,6 +39,10 @@ pub struct Evidence {
     /// since 0.1.3.
     #[serde(default)]
     pub framework_version: Option<String>,
+    /// The wall clock of the process, in milliseconds since 1970. This is public only for `raft-actor-admin`.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unix_ms: Option<u64>,
 }
 
 impl Evidence {

@@ -31,6 +31,7 @@ problems! {
     PublicCertificateExpires "public_certificate_expires",
     PublicCertificateUnused "public_certificate_unused",
     PublicCertificateUnusable "public_certificate_unusable",
+    RestartWouldFail "restart_would_fail",
     BackupOverdue "backup_overdue",
     BackupsNotDeleted "backups_not_deleted",
     PartialDrill "partial_drill",
@@ -42,6 +43,9 @@ problems! {
     // Notices, which leave the cluster healthy.
     Drill "drill",
     RestoreIsSet "restore_is_set",
+    JoinIsOff "join_is_off",
+    SettingsAreInvalid "settings_are_invalid",
+    ClockIsOff "clock_is_off",
     BackupsAreLocal "backups_are_local",
     PanicsAbort "panics_abort",
     SettingsAreIgnored "settings_are_ignored",

@@ -2,6 +2,7 @@
 
 mod answer;
 mod client_addresses;
+mod clock_skew;
 mod compat;
 mod divergence;
 mod overview;
@@ -14,9 +15,12 @@ mod target;
 
 use std::sync::{Arc, Once};
 
-use actix_web::{Resource, rt, web};
+use actix_web::{Route, rt, web};
 use raft_actor::{groups::Groups, node::Node, state_machine::BatchStateMachine, status::Alarm};
-use raft_net_http::{Endpoint, Nodes, RequestGuard};
+use raft_net_http::{
+    Endpoint, Nodes, RequestGuard,
+    internal::{get_or_head, head_of_stream},
+};
 use tokio::sync::Semaphore;
 
 use self::{
@@ -129,35 +133,35 @@ impl Admin {
             shared.process.record_histories();
             shared.comparing.call_once(|| drop(rt::spawn(log_divergences(shared.clone().into_inner()))));
             let public = |path: &str| web::resource(path).app_data(shared.clone());
-            let guarded =
-                |path: &str, resource: fn(Resource) -> Resource| resource(public(path)).wrap(guard.clone());
-            let for_operators = |path: &str, resource: fn(Resource) -> Resource| {
-                resource(public(path)).wrap(guard.clone().for_operators())
-            };
+            let guarded = |path: &str, route: Route| public(path).route(route).wrap(guard.clone());
+            let for_operators =
+                |path: &str, route: Route| public(path).route(route).wrap(guard.clone().for_operators());
+            let events = guarded("/raft/v1/events", head_of_stream("text/event-stream"));
+            let backup = for_operators("/raft/v1/backup", head_of_stream("application/octet-stream"));
             config
                 .configure(|config| page::routes(config, shared.process.groups().is_some()))
-                .service(public("/livez").get(health::livez))
-                .service(public("/readyz").get(health::readyz))
-                .service(guarded("/raft/v1/cluster", |route| route.get(cluster::cluster)))
-                .service(guarded("/raft/v1/groups", |route| route.get(groups::overview)))
-                .service(guarded("/raft/v1/status", |route| route.get(cluster::status)))
-                .service(guarded("/raft/v1/outboxes", |route| route.get(outboxes::backlogs)))
-                .service(for_operators("/raft/v1/outboxes/events", |route| route.post(outboxes::events)))
-                .service(for_operators("/raft/v1/outboxes/skip", |route| route.post(outboxes::skip)))
-                .service(guarded("/metrics", |route| route.get(metrics::metrics)))
-                .service(guarded("/raft/v1/events", |route| route.get(events::listen)))
-                .service(for_operators("/raft/v1/members", |route| route.post(members::change)))
-                .service(for_operators("/raft/v1/leader", |route| route.post(leadership::transfer)))
-                .service(for_operators("/raft/v1/size", |route| route.post(size::change)))
-                .service(for_operators("/raft/v1/skip", |route| route.post(skip::skip)))
-                .service(for_operators("/raft/v1/snapshot", |route| route.post(snapshots::take)))
-                .service(for_operators("/raft/v1/purge", |route| route.post(purge::purge)))
-                .service(for_operators("/raft/v1/compare", |route| route.post(compare::compare)))
-                .service(for_operators("/raft/v1/backup", |route| route.get(backup::save)))
-                .service(for_operators("/raft/v1/backup/error", |route| route.get(backup::last_error)))
-                .service(for_operators("/raft/v1/backup/skipped", |route| route.get(backup::last_skipped)));
+                .service(public("/livez").route(get_or_head().to(health::livez)))
+                .service(public("/readyz").route(get_or_head().to(health::readyz)))
+                .service(guarded("/raft/v1/cluster", get_or_head().to(cluster::cluster)))
+                .service(guarded("/raft/v1/groups", get_or_head().to(groups::overview)))
+                .service(guarded("/raft/v1/status", get_or_head().to(cluster::status)))
+                .service(guarded("/raft/v1/outboxes", get_or_head().to(outboxes::backlogs)))
+                .service(for_operators("/raft/v1/outboxes/events", web::post().to(outboxes::events)))
+                .service(for_operators("/raft/v1/outboxes/skip", web::post().to(outboxes::skip)))
+                .service(guarded("/metrics", get_or_head().to(metrics::metrics)))
+                .service(events.get(events::listen))
+                .service(for_operators("/raft/v1/members", web::post().to(members::change)))
+                .service(for_operators("/raft/v1/leader", web::post().to(leadership::transfer)))
+                .service(for_operators("/raft/v1/size", web::post().to(size::change)))
+                .service(for_operators("/raft/v1/skip", web::post().to(skip::skip)))
+                .service(for_operators("/raft/v1/snapshot", web::post().to(snapshots::take)))
+                .service(for_operators("/raft/v1/purge", web::post().to(purge::purge)))
+                .service(for_operators("/raft/v1/compare", web::post().to(compare::compare)))
+                .service(backup.get(backup::save))
+                .service(for_operators("/raft/v1/backup/error", get_or_head().to(backup::last_error)))
+                .service(for_operators("/raft/v1/backup/skipped", get_or_head().to(backup::last_skipped)));
             if faults::are_allowed() {
-                config.service(for_operators("/raft/v1/fault", |route| route.post(faults::cause)));
+                config.service(for_operators("/raft/v1/fault", web::post().to(faults::cause)));
             }
         }
     }

@@ -20,7 +20,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    compat,
+    clock_skew, compat,
     rpc::{self, Question},
     state::shared::Shared,
 };
@@ -259,7 +259,7 @@ impl Shared {
     }
 
     async fn ask_all(&self, only: Option<GroupId>) -> Survey {
-        let (id, mut survey) = (self.process.id(), Survey::default());
+        let (id, began, mut survey) = (self.process.id(), Instant::now(), Survey::default());
         let mut own = self.process.evidence().await;
         // Unless this node takes part in the group, only the other groups lead to its members.
         let takes_part = |status: &Status| status.leader.is_some() && status.membership.contains(id);
@@ -291,6 +291,7 @@ impl Shared {
         for statuses in survey.statuses.values_mut().flatten() {
             statuses.retain(|id, _| only.is_none_or(|only| only == *id));
         }
+        clock_skew::report(&mut survey.evidence, began.elapsed());
         survey.show_addresses_in_use();
         survey.judge(id);
         survey

@@ -64,8 +64,10 @@ fn members_are_changed() {
 fn leadership_is_transferred_and_snapshots_are_taken() {
     let nodes = Nodes::start(3, 0);
     let next = nodes.leader() % 3 + 1;
-    let moved = run(&nodes.address(1), &["leader", "move", &next.to_string()]);
-    assert_eq!(moved.expect("the transfer succeeds"), format!("node {next} leads now\n"));
+    for asked in [1, 1, next] {
+        let moved = run(&nodes.address(asked), &["leader", "move", &next.to_string()]);
+        assert_eq!(moved.expect("the transfer succeeds"), format!("node {next} leads now\n"));
+    }
     let snapshots = run(&nodes.address(1), &["snapshot"]).expect("all nodes take a snapshot");
     assert_eq!(snapshots.lines().count(), 4, "{snapshots}");
 }

@@ -74,6 +74,7 @@ fn describe(
     ServerParts::make_mut(server).description = Some(Arc::new(move |app| {
         let body = body.clone();
         let send = move || std::future::ready(HttpResponse::Ok().content_type(JSON).body(body.clone()));
-        app.app_data(WholeFloats).service(web::resource(PATH).get(send).wrap(guard.clone()));
+        app.app_data(WholeFloats)
+            .service(web::resource(PATH).get(send.clone()).head(send).wrap(guard.clone()));
     }));
 }

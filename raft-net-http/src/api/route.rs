@@ -25,7 +25,7 @@ use super::{
     call::{Call, Operation},
     check_cluster, query_answer,
 };
-use crate::RequestGuard;
+use crate::{RequestGuard, common::head::get_or_head};
 
 pub(super) type Handler = Arc<dyn Fn(HttpRequest, Body) -> LocalBoxFuture<'static, Answer> + Send + Sync>;
 
@@ -110,7 +110,7 @@ impl Routes<'_> {
     /// Leaves POST requests to a later route with the same path.
     pub(super) fn get(&mut self, path: &str, callers: &RequestGuard, handler: Handler) {
         let resource = web::resource(path).guard(guard::Not(guard::Post()));
-        self.add(resource.route(without_body(web::get(), handler)), callers);
+        self.add(resource.route(without_body(get_or_head(), handler)), callers);
     }
 
     fn add(&mut self, resource: Resource, callers: &RequestGuard) {

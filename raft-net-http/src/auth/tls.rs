@@ -143,16 +143,25 @@ impl Tls {
     }
 
     fn reload_own(&self) -> Result<bool, CredentialError> {
+        let Some(new) = self.read_changed()? else { return Ok(false) };
+        *self.0.current.write().unwrap_or_else(PoisonError::into_inner) = new;
+        Ok(true)
+    }
+
+    /// Returns why a start would refuse the files as they are now.
+    pub(crate) fn file_error(&self) -> Option<CredentialError> {
+        self.read_changed().err()
+    }
+
+    fn read_changed(&self) -> Result<Option<Current>, CredentialError> {
         let Shared { cluster, node, folder, .. } = &*self.0;
         let certificates = Certificates::read(folder)?;
         let current = self.current();
         if certificates == *current.certificates {
-            return Ok(false);
+            return Ok(None);
         }
         let new = Current::new(certificates, current.version + 1, *cluster, *node);
-        let new = new.map_err(|error| invalid(folder, error))?;
-        *self.0.current.write().unwrap_or_else(PoisonError::into_inner) = new;
-        Ok(true)
+        new.map(Some).map_err(|error| invalid(folder, error))
     }
 
     /// Returns a number that increases when the certificates are replaced.
@@ -232,7 +241,10 @@ impl Tls {
             Err(_) => io::Error::other(format!("the caller was not ready within {HANDSHAKE_TIMEOUT:?}")),
         };
         // Load balancers open connections and close them again, to check that the node runs.
-        let is_normal = error.kind() == io::ErrorKind::UnexpectedEof;
+        let is_normal = matches!(
+            error.kind(),
+            io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
+        );
         let limit = &self.0.log_limit;
         if !is_normal && limit.lock().unwrap_or_else(PoisonError::into_inner).allows(Instant::now()) {
             let words = match tls_error(&error) {

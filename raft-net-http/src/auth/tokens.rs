@@ -18,7 +18,10 @@ use raft_actor_protocol::{
 use rustix::io::Errno;
 use tokio::sync::watch::{Receiver, Sender};
 
-use crate::common::log_limit::LogLimit;
+use crate::common::{
+    log_limit::LogLimit,
+    next_start::{NextStart, Outlook},
+};
 
 const LOG_TARGET: &str = "raft_net_http::tokens";
 
@@ -138,6 +141,13 @@ impl Tokens {
                 (Token::Unknown, None)
             }
         }
+    }
+}
+
+impl NextStart for Tokens {
+    fn outlook(&self) -> Outlook {
+        let error = read(&self.0.file, &KnownTokens::default()).1;
+        Outlook { obstacles: Vec::from_iter(error.map(|it| it.to_string())), notices: Vec::new() }
     }
 }
 

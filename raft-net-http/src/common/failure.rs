@@ -2,7 +2,10 @@
 
 use std::fmt;
 
-use actix_web::{HttpResponse, ResponseError, http::StatusCode};
+use actix_web::{
+    HttpResponse, ResponseError,
+    http::{StatusCode, header::RETRY_AFTER},
+};
 use raft_actor_protocol::{ApiError, requests::JSON};
 
 /// An error that a route returns as JSON.
@@ -23,7 +26,11 @@ impl ResponseError for Failure {
     fn error_response(&self) -> HttpResponse {
         // This type contains only text and numbers, so it can always be written as JSON.
         let body = serde_json::to_string(&self.0.body()).unwrap_or_default() + "\n";
-        HttpResponse::build(self.status_code()).content_type(JSON).body(body)
+        let mut response = HttpResponse::build(self.status_code());
+        if self.status_code() == StatusCode::TOO_MANY_REQUESTS {
+            response.insert_header((RETRY_AFTER, 1));
+        }
+        response.content_type(JSON).body(body)
     }
 }
 
@@ -31,5 +38,19 @@ impl ResponseError for Failure {
 impl<E: Into<ApiError>> From<E> for Failure {
     fn from(error: E) -> Failure {
         Failure(error.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_actor_protocol::error::ErrorKind;
+
+    use super::*;
+
+    #[test]
+    fn status_429_says_when_to_retry() {
+        let response = |kind| Failure(ApiError::new(kind, "")).error_response();
+        assert_eq!(response(ErrorKind::Overloaded).headers().get(RETRY_AFTER).unwrap(), "1");
+        assert_eq!(response(ErrorKind::Invalid).headers().get(RETRY_AFTER), None);
     }
 }

@@ -123,6 +123,7 @@ pub struct Endpoint {
     pub(crate) data: Arc<OnceLock<std::path::PathBuf>>,
     pub(crate) backups: Arc<crate::backups::progress::Progress>,
     pub(crate) notices: Arc<Mutex<std::collections::BTreeMap<String, String>>>,
+    pub(crate) next_start: Arc<OnceLock<Vec<Arc<dyn crate::common::next_start::NextStart>>>>,
 }
 
 impl Endpoint {
@@ -143,6 +144,7 @@ impl Endpoint {
             tls,
             data: Arc::default(),
             notices: Arc::default(),
+            next_start: Arc::default(),
             backups: Arc::new(crate::backups::progress::Progress::new()),
         }
     }

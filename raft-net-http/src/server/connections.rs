@@ -50,8 +50,9 @@ const IDLE_MAX: Duration = Duration::from_secs(30);
 /// the node starts, because the usual limit of 1,024 is too low for a server.
 pub fn raise_open_files_limit() -> u64 {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    if current != maximum && setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).is_err() {
-        // macOS, for example, reports no maximum, and then rejects a value that is too high.
+    let set = |limit: Option<u64>| setrlimit(Resource::Nofile, Rlimit { current: limit, maximum }).is_ok();
+    // macOS reports no maximum, and then rejects a value above its `OPEN_MAX`.
+    if current != maximum && !set(maximum) && !set(current.max(Some(10_240))) {
         tracing::warn!(target: LOG_TARGET, limit = current, "cannot raise the limit on open files");
     }
     open_files_limit()

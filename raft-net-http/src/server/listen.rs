@@ -38,7 +38,7 @@ use super::{
 use crate::{
     Endpoint, FrameLimits, RequestGuard, Tls,
     backups::schedule::Schedule,
-    common::file_budget::FileBudget,
+    common::{file_budget::FileBudget, next_start::NextStart},
     nodes::{Nodes, Served},
     peer::join::Join,
 };
@@ -62,6 +62,7 @@ pub struct Listen {
     pub(crate) join: Option<Join>,
     /// Whether the node would restore a backup if it were empty.
     pub(crate) restores: bool,
+    pub(crate) next_start: Option<Arc<dyn NextStart>>,
     skips_panics: bool,
     /// Set if a server of the application listens on `address`.
     pub(super) mounted: Option<Arc<Drain>>,
@@ -87,6 +88,7 @@ impl Listen {
             self_repair: false,
             join: None,
             restores: false,
+            next_start: None,
             skips_panics: false,
             mounted: None,
         }
@@ -179,6 +181,8 @@ impl Listen {
                            panics stops every node, also after a restart. Remove that line from Cargo.toml.";
             endpoint.warn(ProblemKind::PanicsAbort, message);
         }
+        let tokens = self.guard.tokens().map(|tokens| Arc::new(tokens) as Arc<dyn NextStart>);
+        endpoint.next_start.get_or_init(|| tokens.into_iter().chain(self.next_start.clone()).collect());
         if let Some(data) = &self.data {
             endpoint.data.get_or_init(|| data.clone());
         }

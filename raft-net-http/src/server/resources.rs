@@ -11,7 +11,11 @@ use std::{
 
 use raft_actor::{internal::ProblemKind, status::Alarm};
 
-use crate::{Endpoint, Tls, backups::progress::Progress, common::disk_reserve::disk_reserve};
+use crate::{
+    Endpoint, Tls,
+    backups::progress::Progress,
+    common::{disk_reserve::disk_reserve, next_start::NextStart},
+};
 
 /// The certificates, the disk and the scheduled backups of a node, from [`Endpoint::resources`].
 #[derive(Clone, Debug)]
@@ -19,6 +23,7 @@ pub struct Resources {
     tls: Arc<OnceLock<Tls>>,
     data: Arc<OnceLock<PathBuf>>,
     backups: Arc<Progress>,
+    next_start: Arc<OnceLock<Vec<Arc<dyn NextStart>>>>,
     /// The messages of [`Endpoint::warn`], by name.
     notices: Arc<Mutex<BTreeMap<String, String>>>,
 }
@@ -42,8 +47,8 @@ pub struct ResourceLevels {
 impl Endpoint {
     /// Returns the resources of this node. They include those that [`run()`](crate::run()) sets later.
     pub fn resources(&self) -> Resources {
-        let (tls, data) = (self.tls.clone(), self.data.clone());
-        Resources { tls, data, backups: self.backups.clone(), notices: self.notices.clone() }
+        let (tls, data, next_start) = (self.tls.clone(), self.data.clone(), self.next_start.clone());
+        Resources { tls, data, next_start, backups: self.backups.clone(), notices: self.notices.clone() }
     }
 
     /// Reports a likely mistake that a correct program can also make: once in the log, and as a notice in the
@@ -74,12 +79,19 @@ impl Resources {
         let mut notices = self.notices.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let local = self.backups.local_notice();
         notices.extend(local.map(|message| (ProblemKind::BackupsAreLocal.name().to_owned(), message)));
+        let error = self.tls.get().and_then(Tls::file_error);
+        let mut obstacles = Vec::from_iter(error.map(|it| format!("the certificates are unusable: {it}")));
+        for outlook in self.next_start.get().into_iter().flatten().map(|it| it.outlook()) {
+            obstacles.extend(outlook.obstacles);
+            notices.extend(outlook.notices.into_iter().map(|(kind, text)| (kind.name().to_owned(), text)));
+        }
         ResourceLevels {
             certificate_expiry: expiry.map(|expiry| expiry.certificate.min(expiry.authority)),
             disk_bytes,
             last_backup: self.backups.newest(),
             alarms: [
                 expiring,
+                restart_alarm(&obstacles),
                 self.tls.get().and_then(Tls::public_alarm),
                 disk.and_then(|(volume, bytes)| disk_alarm(&volume, bytes)),
                 self.backups.alarm(),
@@ -110,6 +122,15 @@ fn fullest_disk(data: &Path) -> Option<(String, (u64, u64))> {
     });
     let room = |(free, size): (u64, u64)| (size == 0, i128::from(free) - i128::from(disk_reserve(size)));
     disks.min_by_key(|(_, bytes)| room(*bytes))
+}
+
+fn restart_alarm(obstacles: &[String]) -> Option<Alarm> {
+    (!obstacles.is_empty()).then(|| {
+        ProblemKind::RestartWouldFail.alarm(format!(
+            "A restart would fail: {}. Correct this before you stop the node.",
+            obstacles.join("; ")
+        ))
+    })
 }
 
 fn disk_alarm(volume: &str, (free, size): (u64, u64)) -> Option<Alarm> {

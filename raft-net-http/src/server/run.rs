@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     bind::ListenError,
-    exit::{code_for_failure, report, report_error},
+    exit::{code_for_failure, report, report_error, report_warning},
     listen::{Servers, Starting, start_servers},
     other_server::Running,
     signals::StopSignals,
@@ -34,6 +34,7 @@ const PAUSE_DELAY: Duration = Duration::from_millis(20);
 /// [`EXIT_REFUSED`], [`EXIT_PORT_BUSY`] or [`EXIT_FAILED`]. SIGHUP reloads the certificates and the tokens.
 ///
 /// If the name of an address does not resolve, or no network interface has the address, this function waits.
+/// Once the node listens, it notifies systemd, for a unit with `Type=notify`.
 ///
 /// `routes` adds the routes of the application. The routes for other nodes and a [`RequestGuard`] are added
 /// automatically, and the limits in [`connections`] apply. Beyond them, clients get status 503, but peers and
@@ -86,7 +87,11 @@ async fn serve(node: &impl Served, start: Starting) -> Result<ExitCode, ListenEr
     let mut signals: StopSignals = StopSignals::new().map_err(ListenError::Signals)?;
     let mut servers: Option<Servers> = None;
     let serving = async {
-        match &servers.insert(start.await?).other {
+        let started = servers.insert(start.await?);
+        if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
+            report_warning(&format!("cannot tell the service manager that the node has started: {error}"));
+        }
+        match &started.other {
             // The shutdown reports its error.
             Some(other) => _ = other.ended().await,
             None => pending().await,

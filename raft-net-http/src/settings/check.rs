@@ -170,7 +170,7 @@ fn check_new_directory(directory: &Path) -> Result<(), String> {
     check_directory(existing.unwrap_or(Path::new(".")))
 }
 
-fn check_data(data: &Path) -> Result<(), String> {
+pub(super) fn check_data(data: &Path) -> Result<(), String> {
     check_new_directory(data)?;
     // Other entries belong to the application or to the operator.
     let is_storage = |name: &str| {

@@ -16,7 +16,10 @@ use raft_actor_protocol::is_blank;
 use toml_writer::{ToTomlValue, TomlStringBuilder};
 
 use super::{
-    Definition, SettingsError, Values, backups::printable_value, file, spelling, table, values::is_unset,
+    Definition, SettingsError, Values,
+    backups::printable_value,
+    file, spelling, table,
+    values::{Origin, is_unset},
 };
 
 /// The sources of the settings.
@@ -60,7 +63,11 @@ impl Sources {
     pub fn read(&self, definitions: &[Definition]) -> Result<Values, SettingsError> {
         // Repeated names stay: the first definition decides whether a setting is required.
         let kept = table::without_taken(definitions).copied().collect();
-        Ok(Values::new(self.merge(definitions)?, definitions, kept))
+        let (content, Sources { file, mut environment, flags }) = (self.read_file()?, self.clone());
+        let mut values = Values::new(self.merge(content.clone(), definitions), definitions, kept);
+        environment.retain(|name, _| name.starts_with("RAFT_"));
+        values.origin = Some(Origin { file, environment, flags, definitions: definitions.to_vec(), content });
+        Ok(values)
     }
 
     /// Returns all values as a TOML file, with the source of each value. Does not check them. Hides a
@@ -70,7 +77,7 @@ impl Sources {
     ///
     /// The same as [`Sources::read`].
     pub fn describe(&self, definitions: &[Definition]) -> Result<String, SettingsError> {
-        let values = self.merge(definitions)?;
+        let values = self.merge(self.read_file()?, definitions);
         let mut text = String::new();
         for definition in table::in_effect(definitions) {
             let name: &str = definition.name;
@@ -106,13 +113,16 @@ impl Sources {
         self.environment.iter().filter_map(warning).collect()
     }
 
-    /// Returns the value of each setting from the highest source that sets it. A blank value sets nothing.
-    fn merge(&self, definitions: &[Definition]) -> Result<HashMap<String, Value>, SettingsError> {
-        let default = |definition: &Definition| (definition.name.to_owned(), definition.default.into());
-        let mut values: HashMap<String, Value> = table::in_effect(definitions).map(default).collect();
+    pub(super) fn read_file(&self) -> Result<HashMap<String, Value>, SettingsError> {
         let path: Option<&Path> = self.file.as_deref().filter(|path| !path.to_str().is_some_and(is_blank));
         let read = |path| file::read(path).map_err(|sentence| SettingsError { problems: vec![sentence] });
-        let file: HashMap<String, Value> = path.map(read).transpose()?.unwrap_or_default();
+        Ok(path.map(read).transpose()?.unwrap_or_default())
+    }
+
+    /// Returns the value of each setting from the highest source that sets it. A blank value sets nothing.
+    fn merge(&self, file: HashMap<String, Value>, definitions: &[Definition]) -> HashMap<String, Value> {
+        let default = |definition: &Definition| (definition.name.to_owned(), definition.default.into());
+        let mut values: HashMap<String, Value> = table::in_effect(definitions).map(default).collect();
         let flags = self.flags.iter().map(|(name, text)| (name.clone(), text_from("flag", text)));
         for (name, value) in file.into_iter().chain(self.variables(definitions)).chain(flags) {
             // An unknown name stays even without a value, so that it is reported.
@@ -120,7 +130,7 @@ impl Sources {
                 values.insert(name, value);
             }
         }
-        Ok(values)
+        values
     }
 
     /// Returns the variables that are settings. Other programs may use the same prefix.

@@ -50,6 +50,18 @@ pub struct Values {
     pub(super) all: Vec<Definition>,
     has_certificates: bool,
     pub(super) problems: Vec<String>,
+    pub(super) origin: Option<Origin>,
+}
+
+/// What a node needs to read its settings again.
+#[derive(Debug)]
+pub(super) struct Origin {
+    pub(super) file: Option<PathBuf>,
+    pub(super) environment: HashMap<String, String>,
+    pub(super) flags: BTreeMap<String, String>,
+    pub(super) definitions: Vec<Definition>,
+    /// The values that the file had.
+    pub(super) content: HashMap<String, Value>,
 }
 
 impl Values {
@@ -59,7 +71,7 @@ impl Values {
             values.keys().filter(is_unknown).map(|name| unknown(name, all)).collect();
         problems.sort();
         let has_certificates: bool = values.get("certs").is_some_and(|certs| !is_unset(certs));
-        Values { values, definitions: kept, all: all.to_vec(), has_certificates, problems }
+        Values { values, definitions: kept, all: all.to_vec(), has_certificates, problems, origin: None }
     }
 
     /// Adds a problem.

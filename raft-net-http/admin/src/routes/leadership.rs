@@ -29,7 +29,7 @@ pub(crate) async fn transfer(target: Target, body: Bytes) -> Answer<LeaderChange
             target.ask::<()>(node, &status.members, question, TRANSFER_TIMEOUT).await?;
         }
     }
-    let leader = target.leader_after(status.leader).await;
+    let leader = target.leader_after(status.leader.filter(|_| status.leader != to)).await;
     Ok(web::Json(LeaderChanged { leader }))
 }
 

@@ -3,7 +3,7 @@
 //! polls `GET /raft/v1/groups`.
 
 use actix_web::{HttpRequest, HttpResponse, web};
-use raft_net_http::guard::for_everyone;
+use raft_net_http::{guard::for_everyone, internal::get_or_head};
 
 const HTML: &str = "text/html; charset=utf-8";
 const STYLE: &str = "text/css; charset=utf-8";
@@ -49,10 +49,10 @@ pub(crate) fn routes(config: &mut web::ServiceConfig, has_groups: bool) {
         let names_group: bool = request.query_string().split('&').any(|pair| pair.starts_with("group="));
         file(HTML, if has_groups && !names_group { OVERVIEW_PAGE } else { GROUP_PAGE })
     };
-    config.service(for_everyone(web::resource("/raft/").get(page)));
+    config.service(for_everyone(web::resource("/raft/").route(get_or_head().to(page))));
     for (path, content_type, text) in FILES.into_iter().chain(OVERVIEW_FILES) {
-        config
-            .service(for_everyone(web::resource(path).get(move || async move { file(content_type, text) })));
+        let route = get_or_head().to(move || async move { file(content_type, text) });
+        config.service(for_everyone(web::resource(path).route(route)));
     }
 }
 

@@ -12,7 +12,7 @@ use actix_web::rt;
 use raft_actor::{events::EventKind, node::AnyNode};
 use raft_actor_protocol::{events::ChangeEvent, story::is_notable};
 
-use super::clock::Clock;
+use super::clock::{Clock, Moment};
 
 /// How many events a node keeps.
 const EVENTS_MAX: usize = 256;
@@ -20,7 +20,7 @@ const EVENTS_MAX: usize = 256;
 /// The last events of a node.
 #[derive(Default)]
 pub(crate) struct History {
-    events: Mutex<VecDeque<ChangeEvent>>,
+    events: Mutex<VecDeque<(ChangeEvent, Moment)>>,
     is_recording: AtomicBool,
 }
 
@@ -60,11 +60,15 @@ impl History {
         if events.len() == EVENTS_MAX {
             events.pop_front();
         }
-        events.push_back(event);
+        events.push_back((event, Moment::now()));
     }
 
     /// Returns the events, from the earliest to the latest.
     pub(crate) fn events(&self) -> Vec<ChangeEvent> {
-        self.events.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
+        let corrected = |(event, pushed): (ChangeEvent, Moment)| ChangeEvent {
+            time: event.time.saturating_add_signed(pushed.step()),
+            ..event
+        };
+        self.events.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().map(corrected).collect()
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use raft_actor::{
-    membership::MembershipChange,
+    membership::{MembershipChange, TransferError},
     node::AnyNode,
     status::StateDigest,
     types::{ClusterId, ClusterTime, LogIndex, NodeId},
@@ -32,9 +32,12 @@ impl LocalNode {
         NodeStatus::new(self.cluster_id, &self.node.status().await)
     }
 
-    /// Transfers leadership from this node.
+    /// Transfers leadership from this node. Succeeds if `to` leads already, so that a script can repeat it.
     pub(crate) async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<(), ApiError> {
-        self.node.transfer_leadership(to).await.map_err(transfer_error)
+        match self.node.transfer_leadership(to).await {
+            Err(TransferError::AlreadyLeader(_)) => Ok(()),
+            result => result.map_err(transfer_error),
+        }
     }
 
     pub(crate) async fn skip_command(&self, index: LogIndex) -> Result<CommandSkipped, ApiError> {

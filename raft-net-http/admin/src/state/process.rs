@@ -117,6 +117,7 @@ impl Process {
             evidence.notices.insert(ProblemKind::UserKeysFull.name().to_owned(), message.to_owned());
         }
         evidence.framework_version = Some(FRAMEWORK_VERSION.to_owned());
+        evidence.unix_ms = Some(now());
         evidence
     }
 

@@ -2,10 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{
-        Arc, Mutex, MutexGuard, Once, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, Mutex, MutexGuard, Once, PoisonError},
 };
 
 use actix_web::web::Bytes;
@@ -37,8 +34,8 @@ pub(crate) struct Shared {
 
 #[derive(Default)]
 pub(crate) struct LastBackup {
-    /// The Unix time of the last completed backup, in seconds. 0 means never.
-    seconds: AtomicU64,
+    /// When the last backup was complete.
+    sent: Mutex<Option<clock::Moment>>,
     error: Mutex<Option<String>>,
     skipped: Mutex<BTreeMap<GroupId, BTreeSet<NodeId>>>,
 }
@@ -55,10 +52,10 @@ impl LastBackup {
     }
 
     pub(crate) fn set_to_now(&self) {
-        self.seconds.store(clock::now() / 1000, Ordering::Relaxed);
+        *self.sent.lock().unwrap_or_else(PoisonError::into_inner) = Some(clock::Moment::now());
     }
 
     pub(crate) fn seconds(&self) -> Option<u64> {
-        Some(self.seconds.load(Ordering::Relaxed)).filter(|seconds| *seconds > 0)
+        self.sent.lock().unwrap_or_else(PoisonError::into_inner).map(|sent| sent.unix() / 1000)
     }
 }

@@ -8,6 +8,8 @@
 #include <string.h>
 #include <sys/epoll.h>
 #include <sys/prctl.h>
+#include <sys/syscall.h>
+#include <time.h>
 #include <unistd.h>
 
 static const char *path_of(const char *name, char path[4096]) {
@@ -51,4 +53,11 @@ int epoll_wait(int poll, struct epoll_event *events, int count, int timeout) {
     while (!strncmp(thread, "actix-rt", 8) && exists("blocked")) sleep(1);
     errno = error;
     return ready;
+}
+
+int clock_gettime(clockid_t clock, struct timespec *now) {
+    int result = syscall(SYS_clock_gettime, clock, now), error = errno;
+    if (clock == CLOCK_REALTIME && exists("fast-clock")) now->tv_sec += 3600;
+    errno = error;
+    return result;
 }

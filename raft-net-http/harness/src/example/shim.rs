@@ -1,4 +1,5 @@
-//! Loads `shim.c` into a node, to simulate DNS, a late network interface, and actors that hang.
+//! Loads `shim.c` into a node, to simulate DNS, a late network interface, a wrong clock, and actors that
+//! hang.
 
 use std::{fs, path::PathBuf, process::Command, time::Duration};
 
@@ -41,6 +42,15 @@ impl Shim {
 
     pub fn assign_address(&self) {
         fs::remove_file(self.0.join("no-address")).unwrap();
+    }
+
+    /// Sets the wall clock ahead by an hour.
+    pub fn advance_clock(&self) {
+        fs::write(self.0.join("fast-clock"), "").unwrap();
+    }
+
+    pub fn correct_clock(&self) {
+        fs::remove_file(self.0.join("fast-clock")).unwrap();
     }
 
     /// Blocks the actors of node 1 for good.

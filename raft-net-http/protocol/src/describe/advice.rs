@@ -169,6 +169,9 @@ pub(crate) fn for_quorum(group: &GroupHealth) -> Option<String> {
             _ if broken.iter().all(|node| group.problems[node] == Cause::NotStarted) => {
                 Some(format!("It waits for replicas to start on these nodes: {}.", list(&broken)))
             }
+            _ if broken.iter().all(|node| group.problems[node] == Cause::DiskStalled) => {
+                Some(format!("It waits for the disks of these nodes: {}.", list(&broken)))
+            }
             _ if missing <= down.len() => Some(start(missing, &down)),
             _ => Some(format!(
                 "A quorum needs {} more of these nodes, working and with their own data: {}. If that data \

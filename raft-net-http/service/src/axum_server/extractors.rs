@@ -79,7 +79,8 @@ impl IntoResponse for Error {
             StatusCode::from_u16(self.kind().http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         // The body is a string, so it is complete.
         let body = self.error_response().into_body().try_into_bytes().unwrap_or_default();
-        (status, [(CONTENT_TYPE, JSON)], body).into_response()
+        let retry = (status == StatusCode::TOO_MANY_REQUESTS).then_some([("retry-after", "1")]);
+        (status, [(CONTENT_TYPE, JSON)], retry, body).into_response()
     }
 }
 

@@ -39,6 +39,10 @@ impl Tls {
         match self.0 {}
     }
 
+    pub(crate) fn file_error(&self) -> Option<CredentialError> {
+        match self.0 {}
+    }
+
     pub(crate) fn version(&self) -> u64 {
         match self.0 {}
     }

@@ -72,7 +72,9 @@ impl Certificates {
     #[doc(hidden)]
     pub fn read_public(folder: &Path) -> Result<Certificates, CredentialError> {
         const CERTBOT: [FileNames; 2] = [["fullchain.pem", CERTIFICATE_FILE], ["privkey.pem", KEY_FILE]];
-        let names = if folder.join(CERTBOT[0][0]).exists() { CERTBOT } else { [CERTIFICATE, KEY] };
+        // If no certificate is readable, the error must not ask for certbot's `cert.pem`.
+        let is_certbot = folder.join(CERTBOT[0][0]).exists() || find(folder, CERTIFICATE).is_none();
+        let names = if is_certbot { CERTBOT } else { [CERTIFICATE, KEY] };
         let (certificate, key) = (File::read(folder, names[0])?, File::read(folder, names[1])?);
         Ok(Certificates {
             authorities: Vec::new(),

@@ -1,0 +1,75 @@
+//! The service manager and health know whether a node starts.
+
+use std::{fs, os::unix::net::UnixDatagram};
+
+use super::{TIMEOUT, certificates, cluster};
+use crate::health::{get, raftctl};
+
+#[test]
+fn only_a_node_that_listens_notifies_the_service_manager() {
+    let (mut cluster, mut message) = (cluster(3), [0; 64]);
+    let path = cluster.path("notify");
+    let manager = UnixDatagram::bind(&path).unwrap();
+    manager.set_read_timeout(Some(TIMEOUT)).unwrap();
+    cluster.variables.insert(1, vec![("NOTIFY_SOCKET", path.display().to_string())]);
+    // The first node of a cluster must not wait for a quorum.
+    cluster.start(1);
+    let length = manager.recv(&mut message).unwrap();
+    assert_eq!((&message[..length], get(&cluster, 1, "/livez").0), (&b"READY=1\n"[..], 200));
+    assert!(!cluster.command(1).env("NOTIFY_SOCKET", path).output().unwrap().status.success());
+    manager.set_nonblocking(true).unwrap();
+    manager.recv(&mut message).unwrap_err();
+}
+
+#[test]
+fn health_fails_while_a_credential_would_prevent_the_next_start() {
+    let mut cluster = cluster(1);
+    let (certs, tokens) = (certificates(&cluster, "certs"), cluster.path("tokens"));
+    fs::write(&tokens, "").unwrap();
+    cluster
+        .flags
+        .extend([format!("--certs={}/node-1", certs.display()), format!("--tokens={}", tokens.display())]);
+    cluster.start(1);
+    let health = format!("--certs {}/viewer health", certs.display());
+    for file in [certs.join("node-1/key.pem"), certs.join("node-1/ca.pem"), tokens] {
+        assert_eq!(raftctl(&cluster, 1, &format!("{health} --wait 1m")).0, 0);
+        let content = fs::read(&file).unwrap();
+        fs::write(&file, "hunter2").unwrap();
+        let (code, output) = raftctl(&cluster, 1, &health);
+        assert!(code == 10 && output.contains("A restart would fail"), "{output}");
+        assert!(output.contains(file.to_str().unwrap()) && !output.contains("hunter2"), "{output}");
+        fs::write(&file, content).unwrap();
+    }
+}
+
+#[test]
+fn the_notices_follow_the_settings_file() {
+    let mut cluster = cluster(1);
+    let file = cluster.path("node.toml");
+    fs::write(&file, "").unwrap();
+    cluster.flags.extend(["--self-repair".to_owned(), format!("--config={}", file.display())]);
+    cluster.start(1);
+    for (content, notice) in [
+        ("", Some("Node 1: `join` is off")),
+        ("join = true", None),
+        ("join = true\nvoterz = 3", Some("voterz")),
+        ("join = true\nvoters = 'many'", Some("could not restart")),
+        ("join = 'true", Some("could not restart")),
+        ("join = true\ncache_bytes_max = 9000000", None),
+    ] {
+        fs::write(&file, content).unwrap();
+        let (code, output) = raftctl(&cluster, 1, "health --wait 1m");
+        let is_right = notice.map_or(output.lines().count() == 1, |notice| output.contains(notice));
+        assert!(code == 0 && is_right, "{content}: {output}");
+    }
+}
+
+#[test]
+fn a_node_that_waits_because_of_join_logs_how_to_create_a_cluster() {
+    for self_repair in [false, true] {
+        let mut cluster = cluster(2);
+        cluster.flags.extend(["--join".to_owned(), format!("--self-repair={self_repair}")]);
+        cluster.start(1);
+        cluster.wait_for_log(1, "start its first members once with `join = false`");
+    }
+}

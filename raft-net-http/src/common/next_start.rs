@@ -1,0 +1,20 @@
+//! What a node reads only when it starts. A mistake there stays hidden while the node runs.
+
+use std::{
+    fmt::Debug,
+    panic::{RefUnwindSafe, UnwindSafe},
+};
+
+use raft_actor::internal::ProblemKind;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Outlook {
+    /// Why the next start would fail.
+    pub(crate) obstacles: Vec<String>,
+    pub(crate) notices: Vec<(ProblemKind, String)>,
+}
+
+pub(crate) trait NextStart: Debug + Send + Sync + UnwindSafe + RefUnwindSafe {
+    /// Blocks while the file system does not respond.
+    fn outlook(&self) -> Outlook;
+}
