@@ -74,13 +74,13 @@ need_openapi_tools() {
     PATH=${PYTHON%/*}:$root/node_modules/.bin:$PATH
 }
 
-# need_conda_package NAME VERSION: puts the programs of a package from conda-forge on the path.
+# need_conda_package NAME VERSION OTHERS...: puts the programs of packages from conda-forge on the path.
 need_conda_package() {
     local root=$cache/$1-$2
     PATH=$root/conda/bin:$PATH
     [ -e "$root/complete" ] || command -v micromamba >/dev/null || fail "micromamba is missing; install it"
     cached "$root" micromamba create --quiet --yes --prefix "$root/conda" \
-        --override-channels --channel conda-forge "$1=$2"
+        --override-channels --channel conda-forge "$1=$2" "${@:3}"
 }
 
 # Sets `RCLONE` to a program that has `serve s3`. That of Debian 12 is too old.

@@ -1,0 +1,138 @@
+"""Follows "Run it in Kubernetes" in the book, with its subsections."""
+
+import os
+from pathlib import Path
+
+import yaml
+
+import book
+from client import Client
+from kubernetes_cluster import IMAGE, kubernetes_starts
+from shell import expect, run, start, wait_for
+from stages import run_stages
+
+MANIFEST = Path("docs/deploy/kubernetes.yaml")
+HEALTH = "raftctl health --all-members"
+
+client = Client("store:7001", "certs/client")
+
+
+def edit_manifest(join: str | None = None) -> None:
+    """Makes the edits that the book asks for, and fits five pods on a small machine."""
+    objects = list(yaml.safe_load_all(MANIFEST.read_text()))
+    stateful_set = next(it for it in objects if it["kind"] == "StatefulSet")
+    container = stateful_set["spec"]["template"]["spec"]["containers"][0]
+    container["image"] = IMAGE
+    container["resources"]["requests"]["cpu"] = "200m"
+    if join:
+        next(it for it in container["env"] if it["name"] == "RAFT_JOIN")["value"] = join
+    MANIFEST.write_text(yaml.safe_dump_all(objects))
+
+
+def wait_until_healthy(pods: int = 3) -> None:
+    names = " ".join(f"raft-{pod}" for pod in range(1, pods + 1))
+    wait_for(f"kubectl wait --for condition=Ready --timeout 5s pod {names}; {HEALTH}", 120)
+
+
+def follow(heading: str) -> None:
+    for command in book.commands(heading):
+        run(command)
+
+
+def each_pod_needs_its_own_machine() -> None:
+    edit_manifest()
+    Path("backups.env").write_text("RAFT_BACKUP_TO=/backups\n")
+    follow("Run it in Kubernetes")
+    run("echo $(kubectl get service store --output jsonpath={.spec.clusterIP}) store >>/etc/hosts")
+    os.environ.update(RAFTCTL_NODE="store:7001", RAFTCTL_CERTS="certs/operator")
+    wait_for("kubectl get pods --output jsonpath={..message} | grep anti-affinity")
+    # The anti-affinity ignores a machine without this label.
+    run("kubectl label node box kubernetes.io/hostname-")
+
+
+def the_log_explains_a_forgotten_join() -> None:
+    wait_for("kubectl logs --selector app=raft --tail 100 | grep 'join.*false'")
+
+
+def first_start() -> None:
+    edit_manifest(join="false")
+    follow("If the first start hangs")
+    wait_until_healthy()
+    wait_for("kubectl get pdb raft --output jsonpath={.status.disruptionsAllowed} | grep -x 1")
+
+
+def port_forwarding() -> None:
+    forwarder = start("port-forward", "exec kubectl port-forward service/store 7001")
+    wait_for(f"{HEALTH} --node localhost:7001")
+    forwarder.terminate()
+
+
+def rolling_restart() -> None:
+    wait_for(f"{HEALTH} | grep join")
+    edit_manifest(join="true")
+    with client.writing():
+        run(f"kubectl apply -f {MANIFEST}")
+        for pod in [3, 2, 1]:
+            run(f"kubectl delete pod raft-{pod}")
+            wait_until_healthy()
+    report = run(HEALTH)
+    expect("join" not in report, f"the new pods must have `join`:\n{report}")
+
+
+def a_lost_volume_heals() -> None:
+    with client.writing():
+        run("kubectl delete pvc data-raft-2 --wait=false; kubectl delete pod raft-2")
+        wait_until_healthy()
+
+
+def grow_to_five() -> None:
+    for pod in [4, 5]:
+        names = " ".join(f"--node {pod}={name}" for name in [f"raft-{pod}.raft", "store", "localhost"])
+        run(f"raftctl certs new --cluster 1 {names}")
+        run(f"kubectl create secret generic raft-node-{pod} --from-file=certs/node-{pod}")
+    with client.writing():
+        run("kubectl scale statefulset raft --replicas 5")
+        wait_until_healthy(pods=5)
+        run("raftctl resize 5")
+        wait_until_healthy(pods=5)
+
+
+def shrink_to_three() -> None:
+    with client.writing():
+        # The hardest case removes the leader.
+        run("raftctl leader move 5")
+        follow("Remove pods")
+        wait_until_healthy()
+
+
+def recovery_from_a_lost_majority() -> None:
+    # The leader has every acknowledged write.
+    run("raftctl leader move 3")
+    run("kubectl delete pvc data-raft-1 data-raft-2 --wait=false")
+    run("kubectl delete pod raft-1 raft-2 --now")
+    run("kubectl wait --for condition=Ready=false --timeout 60s pod raft-3")
+    follow("Recover from a lost majority")
+    wait_until_healthy()
+    client.put()
+    client.expect_all_writes()
+
+
+if __name__ == "__main__":
+    run_stages(
+        [
+            kubernetes_starts,
+            each_pod_needs_its_own_machine,
+            the_log_explains_a_forgotten_join,
+            first_start,
+            port_forwarding,
+            rolling_restart,
+            a_lost_volume_heals,
+            grow_to_five,
+            shrink_to_three,
+            recovery_from_a_lost_majority,
+        ],
+        diagnosis="""
+            kubectl events --types Warning | tail -n 15
+            kubectl get pods,pvc
+            kubectl logs --selector app=raft --prefix --tail 20""",
+    )
