@@ -4,6 +4,7 @@ mod clients;
 mod connections;
 mod full_disks;
 mod growth;
+#[cfg(target_os = "linux")]
 mod hanging;
 mod killed_leaders;
 mod lease_reads;

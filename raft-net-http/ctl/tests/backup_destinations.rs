@@ -9,9 +9,11 @@ use std::{
     process::{Command, Stdio},
     sync::mpsc,
     thread,
+    time::Duration,
 };
 
 use raft_actor::backup::BackupReader;
+use raft_harness::wait_until;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{
@@ -132,6 +134,8 @@ fn a_backup_that_fails_or_is_killed_leaves_nothing_behind() {
         assert!(probes.iter().any(|it| it == signal));
         kill_process(Pid::from_child(&child), signal).unwrap();
         assert_eq!(child.wait().unwrap().signal(), Some(signal.as_raw()));
+        // Without `O_TMPFILE`, as on macOS, a shell deletes the file after `raftctl` has ended.
+        wait_until(Duration::from_secs(10), "the partial file to disappear", || names(directory).len() == 1);
         assert_unchanged();
     }
 }

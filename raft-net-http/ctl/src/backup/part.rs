@@ -19,6 +19,7 @@ pub(super) struct Part {
 
 enum Name {
     /// The file has no name. This path in /proc leads to it.
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux has `O_TMPFILE`"))]
     Missing(PathBuf),
     /// For file systems without `O_TMPFILE`, such as NFS and those of macOS.
     Temporary { path: TempPath, _remover: Option<Remover> },
