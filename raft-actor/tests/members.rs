@@ -194,7 +194,7 @@ fn a_removed_node_holds_no_request_and_serves_again_once_it_is_added() {
                 }
                 test.cluster.sleep(Duration::from_millis(10)).await;
             }
-            assert!(removed.catch_up().await.unwrap_err().to_string().contains("no longer a member"));
+            assert!(removed.read(|_| ()).await.unwrap_err().to_string().contains("no longer a member"));
             other.add_voter(NodeId(id), address(id)).await.unwrap();
             removed.write(1).await.unwrap();
             assert_eq!(test.sum_on(id).await, sum + 1);
