@@ -7,7 +7,7 @@ mod state_machine;
 use state_machine::{Bank, Command};
 
 // ANCHOR: program
-use raft_service::{Error, ErrorKind, Service, Session, tokio, web};
+use raft_service::{Error, ErrorKind, IdempotencyKey, Service, tokio, web};
 
 #[tokio::main]
 async fn main() -> std::process::ExitCode {
@@ -20,11 +20,11 @@ async fn main() -> std::process::ExitCode {
 
 async fn deposit(
     raft: Service<Bank>,
-    session: Session,
+    key: IdempotencyKey,
     path: web::Path<(String, u64)>,
 ) -> Result<String, Error> {
     let (account, amount) = path.into_inner();
-    let output = raft.write_in(session, Command::Deposit(account, amount)).await?;
+    let output = raft.write_once(key, "backend", Command::Deposit(account, amount)).await?;
     let balance = output.map_err(|reason| Error::new(ErrorKind::Conflict, reason))?;
     Ok(format!("{balance}\n"))
 }

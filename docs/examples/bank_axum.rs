@@ -12,7 +12,7 @@ use raft_service::axum::{
     extract::{Path, State},
     routing::post,
 };
-use raft_service::{Error, ErrorKind, Service, Session, tokio};
+use raft_service::{Error, ErrorKind, IdempotencyKey, Service, tokio};
 
 #[tokio::main]
 async fn main() -> std::process::ExitCode {
@@ -23,10 +23,10 @@ async fn main() -> std::process::ExitCode {
 
 async fn deposit(
     State(raft): State<Service<Bank>>,
-    session: Session,
+    key: IdempotencyKey,
     Path((account, amount)): Path<(String, u64)>,
 ) -> Result<String, Error> {
-    let output = raft.write_in(session, Command::Deposit(account, amount)).await?;
+    let output = raft.write_once(key, "backend", Command::Deposit(account, amount)).await?;
     let balance = output.map_err(|reason| Error::new(ErrorKind::Conflict, reason))?;
     Ok(format!("{balance}\n"))
 }

@@ -10,7 +10,7 @@ use state_machine::{Bank, Command};
 use std::{collections::HashSet, process::ExitCode};
 
 use raft_service::actix_web::{HttpRequest, HttpResponse, http::Method, middleware::DefaultHeaders};
-use raft_service::{Definition, Error, ErrorKind, Service, tokio, web};
+use raft_service::{Definition, Error, ErrorKind, IdempotencyKey, Service, tokio, web};
 
 const OWN: [Definition; 2] = [
     Definition::new("site", "https://app.example.com", "The origin whose pages may use the API."),
@@ -29,11 +29,11 @@ async fn main() -> ExitCode {
         api_keys: values.list("api_keys").into_iter().collect(),
     });
     let own = web::Data::new(own);
-    let raft = builder.start_or_exit().await.with_public_routes("/api");
+    let raft = builder.start_or_exit().await.with_public_routes("/api").with_client_api(|_| {});
     raft.serve(move |app| {
         let cors = DefaultHeaders::new()
             .add(("access-control-allow-origin", own.site.as_str()))
-            .add(("access-control-allow-headers", "authorization"));
+            .add(("access-control-allow-headers", "authorization, content-type, idempotency-key"));
         let deposit = web::resource("/deposit/{account}/{amount}")
             .route(web::method(Method::OPTIONS).to(HttpResponse::NoContent))
             .post(deposit);
@@ -46,14 +46,14 @@ async fn deposit(
     raft: Service<Bank>,
     own: web::Data<Own>,
     request: HttpRequest,
+    key: IdempotencyKey,
     path: web::Path<(String, u64)>,
 ) -> Result<String, Error> {
     let header = request.headers().get("authorization").and_then(|value| value.to_str().ok());
-    if !header.and_then(|it| it.strip_prefix("Bearer ")).is_some_and(|key| own.api_keys.contains(key)) {
-        return Err(Error::new(ErrorKind::Unauthenticated, "send your API key"));
-    }
+    let user = header.and_then(|it| own.api_keys.get(it.strip_prefix("Bearer ")?));
+    let user = user.ok_or_else(|| Error::new(ErrorKind::Unauthenticated, "send your API key"))?;
     let (account, amount) = path.into_inner();
-    let output = raft.write(Command::Deposit(account, amount)).await?;
+    let output = raft.write_once(key, user, Command::Deposit(account, amount)).await?;
     Ok(format!("{}\n", output.map_err(|reason| Error::new(ErrorKind::Conflict, reason))?))
 }
 // ANCHOR_END: program

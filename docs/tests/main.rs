@@ -16,6 +16,7 @@ mod reference;
 mod session;
 mod storage;
 mod storyboards;
+mod template;
 mod tutorial;
 
 use raft_harness::ports;

@@ -64,7 +64,7 @@ fn the_public_api_of_the_guide_checks_its_own_callers() {
         Process::spawn(command.arg("--config=node.toml").env("RAFT_SITE", "https://a.example")).unwrap();
     await_server(&address);
     let browse = |request: &str, key: &str| {
-        let page = "host: api.example.com\r\norigin: https://a.example\r\n";
+        let page = "host: api.example.com\r\norigin: https://a.example\r\nidempotency-key: 1\r\n";
         send(&*address, request, &format!("{page}authorization: Bearer {key}\r\n"), "")
     };
     for (method, key, status) in [("OPTIONS", "", "204"), ("POST", "c", "401"), ("POST", "b", "200")] {
@@ -122,6 +122,7 @@ fn a_default_of_the_program_counts_unless_the_operator_sets_another_value() {
         let (directory, address) = (tempfile::tempdir().unwrap(), crate::ports::reserve().to_string());
         let mut template = Command::new(env!("CARGO_BIN_EXE_template"));
         template.args(node("counter", directory.path(), &address).get_args()).args(flags);
+        template.args(["--api-users=ada=token", "--webhook=stderr"]);
         let process = Process::spawn(template.current_dir(directory.path())).unwrap();
         await_server(&address);
         drop(process);

@@ -64,9 +64,15 @@ fn the_composed_counter_survives_the_loss_of_a_node() {
 
 #[test]
 fn the_composed_template_reserves_seats() {
-    let page = read("example-app/template/README.md");
-    let (released, _) = page.split_once("## Time and changes").expect("the page has this section");
-    check_session(env!("CARGO_BIN_EXE_composed-seats"), &session_of(released));
+    let session = "$ dev_cluster\n\
+                   $ curl -X POST localhost:7001/seats/A1/hold/ada/60\nok\n\
+                   $ curl -X POST localhost:7002/seats/A1/hold/bob/60\nthe seat is taken\n\
+                   $ curl -X POST localhost:7002/seats/A1/confirm/ada\nok\n\
+                   $ curl localhost:7003/seats/A1\nada\n\
+                   $ curl -X POST localhost:7001/seats/B2/hold/bob/0\nok\n\
+                   $ curl -X POST localhost:7001/seats/B2/confirm/bob\n\
+                   this customer does not hold the seat\n";
+    check_session(env!("CARGO_BIN_EXE_composed-seats"), session);
 }
 
 #[test]
@@ -76,15 +82,15 @@ fn the_bank_responds_alike_with_actix_web_and_with_axum() {
     }
 }
 
-/// `sed` stands in for the reader who ends the stream.
 #[test]
 fn the_template_reserves_seats() {
-    let stream = "curl -N 'localhost:7003/changes?after=0'";
-    let session = session_of(&read("example-app/template/README.md"));
-    let session = session.replace(stream, &format!("sed /C3/q <({stream})"));
-    let more = "$ sleep 1; curl -s localhost:7001/seats/C3/remaining | grep -c '^[1-5][0-9][0-9] '\n1\n\
-                $ curl localhost:7001/seats/A1/remaining\nthe seat is free or confirmed\n";
-    check_session(env!("CARGO_BIN_EXE_template"), &(session + more));
+    let page = read("example-app/template/README.md");
+    let settings = page.lines().find(|line| line.starts_with("export ")).expect("the page has settings");
+    let more = r#"$ for _ in {1..600}; do grep -h webhook- data/node*/log.txt >sales && break; sleep 0.1; done
+$ head -1 sales
+[..]event webhook-[..]: {"type":"sold","ticket":1,"seat":"A1","user":"ada"}
+"#;
+    check_session(env!("CARGO_BIN_EXE_template"), &format!("$ {settings}\n{}{more}", session_of(&page)));
 }
 
 /// Only the paths and the hosts differ from the file.
@@ -94,11 +100,20 @@ fn the_template_runs_with_the_production_setup() {
 $ paths() { sed "s|/var/lib/raft|node$n|; s|/etc/raft/certs|certs/node-$n|; s|/mnt/||"; }
 $ hosts() { sed "s/id = 1/id = $n/; s/=10[.]/=127./g; s/0[.]0[.]0[.]0/127.0.0.$n/"; }
 $ for n in 1 2 3; do paths <"$DOCS/../example-app/template/node.toml" | hosts >node$n.toml; done
+$ printf '%s\n' 'api_users = ["ada=ada-token"]' 'webhook = "stderr"' | tee -a node?.toml >added
 $ mkdir -p backups/raft
 $ for n in 1 2 3; do cargo run -- --config node$n.toml --join=false >started; done
 $ raftctl --certs certs/operator health --wait 1m
 Node [..] leads. The cluster can lose one node.
 [..]
+$ post() { curl -sS --cacert certs/client/ca.pem "https://127.0.0.2:7001$1" --json "${@:2}" | grep .; }
+$ hold='{"type":"hold","seat":"A1","seconds":60}'
+$ post /api/raft/v1/write "$hold" --oauth2-bearer ada-token -H 'idempotency-key: 1'
+{"type":"held"}
+$ post /raft/v1/write '{"user":"ada","command":'$hold} --cert certs/client/cert.pem --key certs/client/key.pem
+{"error":"forbidden","message":"use /api/raft/v1/write","done":"no"}
+$ cat output\ ? | grep -c notice
+0
 "#;
     check_session(env!("CARGO_BIN_EXE_template"), session);
 }

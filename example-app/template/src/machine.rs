@@ -1,93 +1,175 @@
 //! The replicated state. Every node applies the same commands in the same order.
+//!
+//! Replace the seats with your data. The other files need each `pub(crate)` name, and the outbox `webhook`.
 
-use std::{collections::BTreeMap, time::Duration};
+#[cfg(test)]
+mod simulation;
+#[cfg(test)]
+mod tests;
 
-use raft_service::{ClusterTime, Feed, FeedView, Position, Queries, StateMachine};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use raft_service::{
+    ClusterTime, Error, ErrorKind, NamedOutbox, Outbox, Position, Queries, StateMachine, outbox,
+};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::user::{UserCommand, UserQuery};
 
 /// A snapshot is this struct, serialized.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Seats {
-    taken: BTreeMap<String, Reservation>,
-    /// The latest 1,000 changes, which clients can follow on any node.
-    changes: Feed<Change>,
+pub(crate) struct State {
+    seats: BTreeMap<String, Reservation>,
+    /// The end and the seat of each hold that has no ticket yet.
+    deadlines: BTreeSet<(ClusterTime, String)>,
+    tickets: u64,
+    events: Outbox<Event>,
 }
 
 #[derive(Serialize, Deserialize)]
 struct Reservation {
-    customer: String,
-    /// `None` after the customer has confirmed the seat.
-    expires: Option<ClusterTime>,
+    user: String,
+    expires: ClusterTime,
+    ticket: Option<u64>,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "type", rename_all = "snake_case")]
 pub(crate) enum Command {
-    Hold { seat: String, customer: String, seconds: u64 },
-    Confirm { seat: String, customer: String },
+    Hold { seat: String, seconds: u64 },
+    Confirm { seat: String },
 }
 
-/// What has happened to a seat.
+#[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub(crate) enum Output {
+    Held,
+    Sold { ticket: u64 },
+    Taken,
+    NotHeld,
+    TryLater,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub(crate) enum Query {
+    Seat { seat: String },
+    Sales,
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub(crate) enum Answer {
+    Free,
+    Taken,
+    Yours { ticket: Option<u64> },
+    Sales { tickets: u64 },
+}
+
+/// The body of a request to the webhook.
 #[derive(Serialize, Deserialize)]
-pub(crate) enum Change {
-    Held(String),
-    Confirmed(String),
-    Expired(String),
+#[serde(tag = "type", rename_all = "snake_case")]
+pub(crate) enum Event {
+    Sold { ticket: u64, seat: String, user: String },
 }
 
-impl Seats {
-    /// Returns when the hold of a seat ends, unless the seat is free or confirmed.
-    pub(crate) fn expires(&self, seat: &str) -> Option<ClusterTime> {
-        self.taken.get(seat)?.expires
+/// Runs before a command enters the log. A rule that depends on the state belongs in `apply`.
+pub(crate) fn check_command(_user: &str, command: &Command) -> Result<(), Error> {
+    let problem = match command {
+        Command::Hold { seconds: 3601.., .. } => "a hold lasts at most an hour",
+        Command::Hold { seat, .. } | Command::Confirm { seat } if !(1..=16).contains(&seat.len()) => {
+            "the name of a seat has 1 to 16 bytes"
+        }
+        _ => return Ok(()),
+    };
+    Err(Error::new(ErrorKind::Invalid, problem))
+}
+
+pub(crate) fn check_query(user: &str, query: &Query) -> Result<(), Error> {
+    match query {
+        Query::Sales if user != "admin" => Err(Error::new(ErrorKind::Forbidden, "only admin sees the sales")),
+        Query::Sales | Query::Seat { .. } => Ok(()),
     }
 }
 
-impl StateMachine for Seats {
-    type Command = Command;
-    type Output = Result<(), String>;
+impl State {
+    fn hold(&mut self, user: String, seat: String, expires: ClusterTime) -> Output {
+        if self.seats.contains_key(&seat) {
+            return Output::Taken;
+        }
+        self.deadlines.insert((expires, seat.clone()));
+        self.seats.insert(seat, Reservation { user, expires, ticket: None });
+        Output::Held
+    }
+
+    fn confirm(&mut self, at: Position, user: String, seat: String) -> Output {
+        let Some(held) = self.seats.get_mut(&seat).filter(|held| held.user == user) else {
+            return Output::NotHeld;
+        };
+        if let Some(ticket) = held.ticket {
+            return Output::Sold { ticket };
+        }
+        let ticket = self.tickets + 1;
+        // The push comes first, so that a full outbox leaves the state unchanged.
+        if self.events.push(at, Event::Sold { ticket, seat: seat.clone(), user }).is_err() {
+            return Output::TryLater;
+        }
+        self.tickets = ticket;
+        held.ticket = Some(ticket);
+        self.deadlines.remove(&(held.expires, seat));
+        Output::Sold { ticket }
+    }
+}
+
+impl StateMachine for State {
+    type Command = UserCommand<Command>;
+    type Output = Output;
+    const OUTBOXES: &[NamedOutbox<Self>] = &[outbox!("webhook" => events)];
 
     // The result must be the same on every node, so use `at.time` instead of a clock.
-    fn apply(&mut self, at: Position, command: Command) -> Result<(), String> {
+    fn apply(&mut self, at: Position, UserCommand { user, command }: UserCommand<Command>) -> Output {
         match command {
-            Command::Hold { seat, customer, seconds } => {
-                if self.taken.contains_key(&seat) {
-                    return Err("the seat is taken".to_owned());
-                }
-                let expires = Some(at.time.after(Duration::from_secs(seconds)));
-                self.taken.insert(seat.clone(), Reservation { customer, expires });
-                self.changes.push(at, Change::Held(seat));
+            Command::Hold { seat, seconds } => {
+                self.hold(user, seat, at.time.after(Duration::from_secs(seconds)))
             }
-            Command::Confirm { seat, customer } => {
-                let held = self.taken.get_mut(&seat).filter(|held| held.customer == customer);
-                if held.ok_or("this customer does not hold the seat")?.expires.take().is_some() {
-                    self.changes.push(at, Change::Confirmed(seat));
-                }
-            }
+            Command::Confirm { seat } => self.confirm(at, user, seat),
         }
-        Ok(())
     }
 
-    // The node calls this for every command. With thousands of seats, keep the deadlines in a `BTreeSet`.
+    // After this output, a retry with the same idempotency key runs the command again.
+    fn is_retryable(output: &Output) -> bool {
+        *output == Output::TryLater
+    }
+
     fn next_deadline(&self) -> Option<ClusterTime> {
-        self.taken.values().filter_map(|held| held.expires).min()
+        self.deadlines.first().map(|(end, _)| *end)
     }
 
     fn fire(&mut self, at: Position) {
-        for (seat, _) in self.taken.extract_if(.., |_, held| held.expires.is_some_and(|end| end <= at.time)) {
-            self.changes.push(at, Change::Expired(seat));
+        while self.next_deadline().is_some_and(|end| end <= at.time)
+            && let Some((_, seat)) = self.deadlines.pop_first()
+        {
+            self.seats.remove(&seat);
         }
-    }
-
-    fn change_feed(&self) -> Option<FeedView<'_>> {
-        Some(self.changes.view())
     }
 }
 
-/// Returns the customer of a seat.
-impl Queries for Seats {
-    type Query = String;
-    type Answer = Option<String>;
+impl Queries for State {
+    type Query = UserQuery<Query>;
+    type Answer = Answer;
 
-    fn answer(&self, seat: String) -> Option<String> {
-        self.taken.get(&seat).map(|held| held.customer.clone())
+    fn answer(&self, UserQuery { user, query }: UserQuery<Query>) -> Answer {
+        match query {
+            Query::Seat { seat } => match self.seats.get(&seat) {
+                Some(held) if held.user == user => Answer::Yours { ticket: held.ticket },
+                Some(_) => Answer::Taken,
+                None => Answer::Free,
+            },
+            Query::Sales => Answer::Sales { tickets: self.tickets },
+        }
     }
 }

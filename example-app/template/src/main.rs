@@ -1,13 +1,16 @@
 //! Starts one node.
 
+mod login;
 mod machine;
 mod routes;
-#[cfg(test)]
-mod tests;
+mod user;
+mod webhook;
 
 use std::process::ExitCode;
 
 use raft_service::{Service, tokio};
+
+use crate::{login::Login, machine::State, webhook::Webhook};
 
 /// A request makes many small allocations on several threads, so a fast allocator matters.
 #[global_allocator]
@@ -15,11 +18,13 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    // With this setting, a lost disk and a damaged file heal without an operator.
-    let builder = Service::builder(machine::Seats::default()).default_setting("self_repair", "true");
-    let builder = builder.default_setting("http_workers", "auto");
-    // A client can repeat a write with the header `Idempotency-Key`.
-    let builder = builder.default_setting("idempotency_key_lifetime", "1h");
-    let raft = builder.start_or_exit().await.with_queries();
-    raft.with_command_check(|_request, command| routes::check(command)).serve(routes::add).await
+    let own = [Login::SETTINGS, Webhook::SETTINGS].concat();
+    let (builder, (login, webhook)) = Service::builder(State::default())
+        // A lost disk and a damaged file heal without an operator.
+        .default_setting("self_repair", "true")
+        .default_setting("http_workers", "auto")
+        .read_settings(&own, |values| (Login::read(values), Webhook::read(values)));
+    let raft = builder.start_or_exit().await;
+    raft.deliver_outbox("webhook", move |event| webhook.clone().send(event));
+    routes::serve(raft, login).await
 }

@@ -1,70 +1,47 @@
-//! The HTTP API. If the nodes have certificates or tokens, these routes require the role `client`.
+//! The HTTP API. Its paths are those of the OpenAPI document, below the base URL `/api`.
 
-use raft_service::{
-    Error, ErrorKind, EventStream, FeedEvent, LastEventId, Queries, Service, Session,
-    actix_web::HttpResponse, web,
+use std::process::ExitCode;
+
+use raft_service::{Error, ErrorKind, IdempotencyKey, Queries, Service, StrictJson, web};
+
+use crate::{
+    login::Login,
+    machine::{self, Answer, Command, Output, Query, State},
+    user::{User, UserCommand, UserQuery},
 };
 
-use crate::machine::{Change, Command, Seats};
-
-/// An `Error` becomes a JSON response that says whether a write may have been applied.
-type Response = Result<HttpResponse, Error>;
-
-pub(crate) fn add(app: &mut web::ServiceConfig) {
-    app.route("/seats/{seat}/hold/{customer}/{seconds}", web::post().to(hold))
-        .route("/seats/{seat}/confirm/{customer}", web::post().to(confirm))
-        .route("/seats/{seat}", web::get().to(show))
-        .route("/seats/{seat}/remaining", web::get().to(remaining))
-        .route("/changes", web::get().to(changes));
+pub(crate) async fn serve(raft: Service<State>, login: Login) -> ExitCode {
+    let login = web::Data::new(login);
+    raft.with_openapi()
+        // At the framework's `/raft/v1/write`, a client could name any user.
+        .with_command_check(|_, _| Err(Error::new(ErrorKind::Forbidden, "use /api/raft/v1/write")))
+        // The node checks no caller below this prefix, so each handler needs the argument `User`.
+        .with_public_routes("/api")
+        .serve(move |app| {
+            app.app_data(login.clone())
+                .service(web::resource("/api/raft/v1/write").post(write))
+                .service(web::resource("/api/raft/v1/query").post(query));
+        })
+        .await
 }
 
-/// Clients can also send commands to `/raft/v1/write`, past the handlers. So `main` installs this there.
-pub(crate) fn check(command: &Command) -> Result<(), Error> {
-    match command {
-        Command::Hold { seconds: 3601.., .. } => {
-            Err(Error::new(ErrorKind::Invalid, "a hold lasts at most an hour"))
-        }
-        _ => Ok(()),
-    }
+async fn write(
+    User(user): User,
+    raft: Service<State>,
+    key: IdempotencyKey,
+    StrictJson(command): StrictJson<Command>,
+) -> Result<web::Json<Output>, Error> {
+    machine::check_command(&user, &command)?;
+    raft.write_once(key, user.clone(), UserCommand { user, command }).await.map(web::Json)
 }
 
-async fn submit(raft: Service<Seats>, session: Session, command: Command) -> Response {
-    check(&command)?;
-    raft.write_in(session, command).await.map(respond)
-}
-
-async fn hold(raft: Service<Seats>, session: Session, path: web::Path<(String, String, u64)>) -> Response {
-    let (seat, customer, seconds) = path.into_inner();
-    submit(raft, session, Command::Hold { seat, customer, seconds }).await
-}
-
-async fn confirm(raft: Service<Seats>, session: Session, path: web::Path<(String, String)>) -> Response {
-    let (seat, customer) = path.into_inner();
-    submit(raft, session, Command::Confirm { seat, customer }).await
-}
-
-async fn show(raft: Service<Seats>, seat: web::Path<String>) -> Response {
-    Ok(match raft.read(|seats| seats.answer(seat.into_inner())).await? {
-        Some(customer) => HttpResponse::Ok().content_type("text/plain").body(customer + "\n"),
-        None => HttpResponse::NotFound().body("the seat is free\n"),
-    })
-}
-
-async fn remaining(raft: Service<Seats>, seat: web::Path<String>) -> Response {
-    Ok(match raft.read_with_time(move |seats, now| Some(seats.expires(&seat)?.since(now))).await? {
-        Some(time) => HttpResponse::Ok().body(format!("{} seconds\n", time.as_secs())),
-        None => HttpResponse::NotFound().body("the seat is free or confirmed\n"),
-    })
-}
-
-/// Sends server-sent events. A client that reconnects to any node continues after its last one.
-async fn changes(raft: Service<Seats>, after: LastEventId) -> EventStream {
-    EventStream::new(raft.follow(after.number()).await, |change: FeedEvent<Change>| Some(change.value))
-}
-
-fn respond(output: Result<(), String>) -> HttpResponse {
-    match output {
-        Ok(()) => HttpResponse::Ok().body("ok\n"),
-        Err(reason) => HttpResponse::Conflict().body(reason + "\n"),
-    }
+async fn query(
+    User(user): User,
+    raft: Service<State>,
+    StrictJson(query): StrictJson<Query>,
+) -> Result<web::Json<Answer>, Error> {
+    machine::check_query(&user, &query)?;
+    raft.read_with_time(move |state, now| state.answer_at(now, UserQuery { user, query }))
+        .await
+        .map(web::Json)
 }

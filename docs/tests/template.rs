@@ -1,0 +1,156 @@
+//! What the template promises about its callers and its webhook.
+
+use std::{
+    net::{TcpListener, TcpStream},
+    process::Command,
+    time::Duration,
+};
+
+use raft_harness::{
+    Processes,
+    any_program::raftctl,
+    http::{read_until, send},
+    mock, wait_for,
+};
+use serde_json::Value;
+
+const TIMEOUT: Duration = Duration::from_secs(90);
+const ADA: &str = "authorization: Bearer ada-secret\r\n";
+const BOB: &str = "authorization: bearer bob-secret\r\n";
+const HOLD: &str = r#"{"type":"hold","seat":"A1","seconds":600}"#;
+const CONFIRM: &str = r#"{"type":"confirm","seat":"A1"}"#;
+const SEAT: &str = r#"{"type":"seat","seat":"A1"}"#;
+
+fn template(nodes: &Processes, users: &str, webhook: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_template"));
+    command.envs([("RAFT_API_USERS", users), ("RAFT_WEBHOOK", webhook), ("NO_PROXY", "127.0.0.1")]);
+    command.args(nodes.node_flags(1, 1));
+    command
+}
+
+fn start(webhook: &str) -> Processes {
+    let mut nodes = Processes::new(1);
+    nodes.spawn(1, template(&nodes, "ada=ada-secret,bob=bob-secret", webhook)).unwrap();
+    raftctl(&nodes.address(1), &["health", "--wait", "1m"]).unwrap();
+    nodes
+}
+
+/// Returns the status and the body, with a space between them.
+fn call(nodes: &Processes, request: &str, headers: &str, body: &str) -> String {
+    let response = send(nodes.address(1), request, &format!("host: localhost\r\n{headers}"), body);
+    format!("{} {}", &response[9..12], response.split_once("\r\n\r\n").unwrap().1)
+}
+
+fn write(nodes: &Processes, login: &str, key: &str, command: &str) -> String {
+    call(nodes, "POST /api/raft/v1/write", &format!("{login}idempotency-key: {key}\r\n"), command)
+}
+
+fn query(nodes: &Processes, login: &str, query: &str) -> String {
+    call(nodes, "POST /api/raft/v1/query", login, query)
+}
+
+#[track_caller]
+fn assert_has(text: &str, parts: &[&str]) {
+    assert!(parts.iter().all(|part| text.contains(part)), "expected {parts:?} in {text}");
+}
+
+#[test]
+fn no_client_bypasses_the_checks_or_names_another_user() {
+    let nodes = start("stderr");
+    assert_eq!(write(&nodes, ADA, "1", HOLD), r#"200 {"type":"held"}"#);
+    for value in ["", "Bearer ", "Bearer ada", "Basic ada-secret"] {
+        for login in ["", &format!("authorization: {value}\r\n")] {
+            assert_has(&write(&nodes, login, "2", CONFIRM), &["401 ", "unauthenticated"]);
+            assert_has(&query(&nodes, login, SEAT), &["401 ", "unauthenticated"]);
+        }
+    }
+    assert_has(&call(&nodes, "POST /api/raft/v1/write", ADA, CONFIRM), &["400 ", "Idempotency-Key"]);
+    assert_has(&write(&nodes, ADA, "1", CONFIRM), &["422 "]);
+    assert_has(&write(&nodes, ADA, "2", &HOLD.replace("A1", "")), &["400 ", "1 to 16 bytes"]);
+    assert_eq!(write(&nodes, BOB, "1", CONFIRM), r#"200 {"type":"not_held"}"#);
+    assert_eq!(query(&nodes, BOB, SEAT), r#"200 {"type":"taken"}"#);
+
+    for (route, field, inner) in [("write", "command", CONFIRM), ("query", "query", SEAT)] {
+        let wrapped = format!(r#"{{"user":"ada","{field}":{inner}}}"#);
+        let own = format!("/api/raft/v1/{route}");
+        for body in [&wrapped, &inner.replace('{', r#"{"user":"ada","#)] {
+            let headers = format!("{BOB}idempotency-key: 2\r\n");
+            assert_has(&call(&nodes, &format!("POST {own}"), &headers, body), &["400 "]);
+        }
+        // On loopback, this caller has every role.
+        for (format, body) in [("json", &wrapped), ("x-ndjson", &format!("{{\"body\":{wrapped}}}\n"))] {
+            let headers = format!("content-type: application/{format}\r\n");
+            assert_has(&call(&nodes, &format!("POST /raft/v1/{route}"), &headers, body), &["error", &own]);
+        }
+    }
+    assert_eq!(query(&nodes, ADA, SEAT), r#"200 {"type":"yours","ticket":null}"#);
+    let cluster: Value = serde_json::from_str(&call(&nodes, "GET /raft/v1/cluster", "", "")[4..]).unwrap();
+    // Every program has `join_is_off` at the start that creates its cluster.
+    let problems = cluster["health"]["problems"].as_array().unwrap();
+    assert!(problems.iter().all(|problem| problem["name"] == "join_is_off"), "{problems:?}");
+    assert!(!nodes.log(1).contains("notice"), "{}", nodes.log(1));
+}
+
+#[test]
+fn the_document_describes_requests_without_a_user() {
+    let nodes = start("stderr");
+    assert_eq!(call(&nodes, "HEAD /raft/v1/openapi.json", "", ""), "200 ");
+    let document = call(&nodes, "GET /raft/v1/openapi.json", "", "");
+    assert_has(&document, &["schemas/CommandHold\"", "schemas/QuerySeat\""]);
+    assert!(!document.to_lowercase().contains("user"), "{document}");
+}
+
+/// Accepts the delivery of the first sale, and returns its connection and its key.
+fn accept_sale(receiver: &TcpListener) -> (TcpStream, String) {
+    let (mut stream, _) = wait_for(TIMEOUT, "a delivery", || receiver.accept().ok());
+    stream.set_nonblocking(false).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let request = read_until(&mut stream, r#"{"type":"sold","ticket":1,"seat":"A1","user":"ada"}"#);
+    assert_has(&request, &["POST /secret?secret ", "content-type: application/json"]);
+    let key = request.lines().find_map(|line| line.strip_prefix("idempotency-key: ")).unwrap();
+    (stream, key.to_owned())
+}
+
+#[test]
+fn the_webhook_gets_an_event_again_after_a_failure_and_no_error_shows_its_url() {
+    let redirect = Some("302 Found\r\nlocation: /secret");
+    for (failure, cause) in [(None, "error sending request: "), (redirect, "status 302")] {
+        let receiver = TcpListener::bind("127.0.0.1:0").unwrap();
+        receiver.set_nonblocking(true).unwrap();
+        let nodes = start(&format!("http://user:secret@{}/secret?secret", receiver.local_addr().unwrap()));
+        write(&nodes, ADA, "1", HOLD);
+        write(&nodes, ADA, "2", CONFIRM);
+        let key = wait_for(TIMEOUT, "the cause in the log", || {
+            let (mut stream, key) = accept_sale(&receiver);
+            failure.into_iter().for_each(|head| mock::send(&mut stream, head, ""));
+            nodes.log(1).contains(cause).then_some(key)
+        });
+        let shown = nodes.log(1) + &call(&nodes, "GET /raft/v1/cluster", "", "");
+        assert!(!shown.contains("secret"), "{shown}");
+
+        let (mut stream, repeated) = accept_sale(&receiver);
+        assert!(key.starts_with("webhook-") && key == repeated, "{key} {repeated}");
+        let list = || raftctl(&nodes.address(1), &["outbox", "list", "webhook"]).unwrap();
+        assert_has(&list(), &[&key]);
+        mock::send(&mut stream, "204 No Content", "");
+        wait_for(TIMEOUT, "an empty outbox", || (!list().contains(&key)).then_some(()));
+    }
+}
+
+#[test]
+fn an_invalid_setting_is_refused_without_its_secret() {
+    for (users, webhook, problem) in [
+        ("", "stderr", "api_users is not set"),
+        ("secret", "stderr", "api_users: write item 1"),
+        ("=secret", "stderr", "api_users: write item 1"),
+        ("ada=secret,bob=", "stderr", "api_users: write item 2"),
+        ("ada=secret,bob=secret", "stderr", "api_users: write item 2"),
+        ("ada=secret", "", "webhook is not set"),
+        ("ada=secret", " ", "webhook is not set"),
+        ("ada=secret", "localhost:1/secret", "webhook: write a URL"),
+    ] {
+        let output = template(&Processes::new(1), users, webhook).arg("--check-config").output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(!output.status.success() && text.contains(problem) && !text.contains("secret"), "{text}");
+    }
+}
