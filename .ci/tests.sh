@@ -108,6 +108,7 @@ step_shrinking() {
 step_other_languages() {
     need_program chromedriver chromium chromium-driver
     need_program firefox-esr firefox-esr
+    need_program haproxy haproxy
     need_openapi_tools
     in_pool "$other_languages"
 }

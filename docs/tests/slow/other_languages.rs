@@ -1,5 +1,7 @@
 //! Generators and browsers use the example `tickets`. `.ci/run other_languages` installs them.
 
+mod python_recipe;
+
 use std::{
     collections::BTreeMap,
     fs, io,
