@@ -1,14 +1,21 @@
 //! Runs the state machine through crashes, partitions and disk faults, in virtual time.
 
-use raft_actor_testkit::{Chance, Operation, Simulation, Workload, seeds};
+use raft_actor_testkit::{
+    Chance, Operation, Simulation, Workload, seeds,
+    simulation::{Call, Outcome},
+};
 use raft_service::{Queries, SerdeMachine};
 
 use super::{Answer, Command, Query, State};
 use crate::user::{UserCommand, UserQuery};
 
-fn assert_invariant(state: &State) {
+/// Each ticket has a seat of its own.
+fn check_invariant(state: &State) -> Result<(), String> {
     let sold = state.seats.values().filter(|held| held.ticket.is_some()).count();
-    assert_eq!(state.tickets, sold as u64, "each ticket has a seat of its own");
+    if state.tickets != sold as u64 {
+        return Err(format!("a ticket has lost its seat: {} issued, {sold} with a seat", state.tickets));
+    }
+    Ok(())
 }
 
 struct Customers;
@@ -16,7 +23,7 @@ struct Customers;
 impl Workload for Customers {
     type Machine = SerdeMachine<State>;
     type Query = UserQuery<Query>;
-    type Answer = Answer;
+    type Answer = Result<Answer, String>;
 
     fn machine(&self) -> SerdeMachine<State> {
         SerdeMachine::new(State::default())
@@ -38,9 +45,16 @@ impl Workload for Customers {
         Operation::Write(UserCommand { user, command })
     }
 
-    fn read(state: &SerdeMachine<State>, query: &UserQuery<Query>) -> Answer {
-        assert_invariant(state);
-        state.answer(query.clone())
+    fn read(state: &SerdeMachine<State>, query: &UserQuery<Query>) -> Result<Answer, String> {
+        check_invariant(state)?;
+        Ok(state.answer(query.clone()))
+    }
+
+    fn check(&self, calls: &[Call<Self>]) -> Result<(), String> {
+        calls.iter().try_for_each(|call| match &call.outcome {
+            Outcome::Read(Err(violation)) => Err(violation.clone()),
+            _ => Ok(()),
+        })
     }
 }
 
