@@ -56,7 +56,7 @@ fn start(cluster: &mut Cluster, node: usize) {
 }
 
 /// Starts `first` members, and `joining` nodes that wait. With `groups`, the cluster is sharded.
-fn healthy(program: &Path, first: usize, joining: usize, groups: Option<u32>) -> Cluster {
+pub(crate) fn healthy(program: &Path, first: usize, joining: usize, groups: Option<u32>) -> Cluster {
     let mut cluster = Cluster::new(program, first + joining);
     cluster.first_members = first;
     cluster.flags.push("--segment-bytes=262144".to_owned());

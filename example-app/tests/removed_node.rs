@@ -36,3 +36,15 @@ fn a_node_that_has_missed_its_removal_refuses_writes() {
             && cluster.put(3, "key", "value").1.to_string().contains("no longer a member")
     });
 }
+
+#[test]
+fn a_drained_node_refuses_writes_as_not_done() {
+    let cluster = crate::health::healthy(PROGRAM.as_ref(), 3, 0, Some(2));
+    repeat(&cluster, "resize 2 --remove 3");
+    let url = format!("http://{}/raft/v1/write", cluster.address(3));
+    wait_until(Duration::from_secs(60), "node 3 to refuse", || {
+        let put = serde_json::json!({ "put": { "key": "a", "value": "b" } });
+        let body = cluster.agent.post(&url).send_json(put).unwrap().body_mut().read_to_string().unwrap();
+        body.contains("no longer a member") && body.contains(r#""done":"no""#)
+    });
+}

@@ -192,6 +192,8 @@ fn a_removed_node_holds_no_request_and_serves_again_once_it_is_added() {
                     Ok(_) => sum += 1,
                     Err(error) => assert!(error.to_string().contains("no longer a member"), "{error}"),
                 }
+                let read = timeout(&*simulator, Duration::from_millis(500), removed.read(|_| ())).await;
+                assert!(read.is_some());
                 test.cluster.sleep(Duration::from_millis(10)).await;
             }
             assert!(removed.read(|_| ()).await.unwrap_err().to_string().contains("no longer a member"));

@@ -54,7 +54,7 @@ fn the_notices_follow_the_settings_file() {
         ("join = true", None),
         ("join = true\nvoterz = 3", Some("voterz")),
         ("join = true\nvoters = 'many'", Some("could not restart")),
-        ("join = 'true", Some("could not restart")),
+        ("join = true\ntrace = '/'", Some("could not restart")),
         ("join = true\ncache_bytes_max = 9000000", None),
     ] {
         fs::write(&file, content).unwrap();
@@ -62,6 +62,9 @@ fn the_notices_follow_the_settings_file() {
         let is_right = notice.map_or(output.lines().count() == 1, |notice| output.contains(notice));
         assert!(code == 0 && is_right, "{content}: {output}");
     }
+    fs::write(&file, "join = True").unwrap();
+    let (code, output) = raftctl(&cluster, 1, "health");
+    assert!(code == 10 && output.contains("A restart would fail") && !output.contains("is off"), "{output}");
 }
 
 #[test]

@@ -415,12 +415,11 @@ impl Consensus {
             if self.database.damage.is_some() {
                 self.turn_clients_away();
             }
-            if self.peers.is_removed {
-                // It may just have been added again.
+            if self.peers.is_removed || !self.raft.membership().contains(self.raft.id()) {
                 self.peers.follow_removal(&self.raft, now);
             }
             if self.peers.is_removed {
-                self.clients.reject_as_removed();
+                self.clients.reject_as_removed(&self.raft);
             }
             if !self.clients.new_writes.is_empty() {
                 self.reject_impossible_writes();

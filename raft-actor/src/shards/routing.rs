@@ -142,7 +142,7 @@ impl Router {
         Ok(self.map.get())
     }
 
-    /// A removed node receives no further map, so waiting would not help its requests.
+    /// A removed node receives no further map, and the others ignore its requests.
     fn check_membership(&self) -> Result<(), WriteError> {
         if self.map_node.0.expected_peers.is_removed() { Err(unreachable(NO_MEMBER)) } else { Ok(()) }
     }
@@ -285,6 +285,7 @@ impl Router {
     }
 
     async fn send_to_other(&self, node: NodeId, target: Target, request: Request) -> Replied {
+        self.check_membership()?;
         match request {
             Request::Write(write) => self.forward_write(node, target, write).await,
             // The node may run release 0.1.2, and another member a later one.

@@ -18,7 +18,7 @@ const SERVER: Layers = &[
 ];
 
 const ADMIN: Layers = &[
-    &["answer", "compat"],
+    &["answer", "clock_skew", "compat"],
     &["state"],
     &["rpc"],
     &["survey"],

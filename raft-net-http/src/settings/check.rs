@@ -90,7 +90,7 @@ impl Settings {
         if problems.is_empty() { Ok(()) } else { Err(SettingsError { problems }) }
     }
 
-    fn check_exposure(&self, address: &str) -> Result<(), String> {
+    pub(super) fn check_exposure(&self, address: &str) -> Result<(), String> {
         // A name that does not resolve yet proves nothing.
         let is_exposed = || {
             let resolve = |address: Address| (address.host(), 0).to_socket_addrs().ok()?.next();
@@ -175,7 +175,9 @@ pub(super) fn check_data(data: &Path) -> Result<(), String> {
     // Other entries belong to the application or to the operator.
     let is_storage = |name: &str| {
         let is_group: bool = name.strip_prefix("group").is_some_and(|id| id.parse::<u32>().is_ok());
-        is_group || ["raft", "snapshots", "wal"].contains(&name)
+        is_group
+            || ["raft", "snapshots", "wal"].contains(&name)
+            || (name == "store" && data.join("HAS-STORE").exists())
     };
     let mut names = entries(data).filter(|name| name.to_str().is_some_and(is_storage));
     names.try_for_each(|name| check_access(&data.join(name), DEPTH_MAX))
@@ -195,15 +197,16 @@ fn check_access(path: &Path, depth: usize) -> Result<(), String> {
             path.display()
         ));
     }
-    let is_used = |name: &str| {
-        !(name.starts_with('.')
-            || ["lost+found", ".damaged-", ".set-aside-"].iter().any(|it| name.contains(it)))
+    // The node ignores copies, such as `META.bak`, and the files that a repair has set aside.
+    let is_used = |name: &str| match name.split_once('.') {
+        Some((stem, extension)) => !stem.is_empty() && ["seg", "snap", "redb"].contains(&extension),
+        None => name != "lost+found",
     };
     let mut names = entries(path).filter(|name| depth > 0 && is_used(&name.to_string_lossy()));
     names.try_for_each(|name| check_access(&path.join(name), depth - 1))
 }
 
-fn check_trace(file: &Path) -> Result<(), String> {
+pub(super) fn check_trace(file: &Path) -> Result<(), String> {
     match fs::metadata(file) {
         Ok(metadata) if metadata.is_dir() => Err(format!("{} is a directory; name a file", file.display())),
         Ok(_) => check_writable(file),

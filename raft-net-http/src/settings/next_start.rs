@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
+    net::SocketAddr,
     path::PathBuf,
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
@@ -13,7 +14,11 @@ use raft_actor::{
     types::{ClusterId, NodeId},
 };
 
-use super::{Settings, Sources, check::check_data, values::Origin};
+use super::{
+    Settings, Sources,
+    check::{check_data, check_trace},
+    values::Origin,
+};
 use crate::common::next_start::{NextStart, Outlook};
 
 /// How long a result stays valid, unless the file changes. A check visits every file of the node.
@@ -37,6 +42,7 @@ pub(super) struct Started {
     data: PathBuf,
     /// A program with another storage can start although the check fails.
     uses_data: bool,
+    is_witness: bool,
     lacks_join: bool,
     /// `None` until the first check.
     last: Mutex<Option<(Instant, Content, Outlook)>>,
@@ -50,28 +56,33 @@ impl Started {
             data: settings.data.clone(),
             uses_data: check_data(&settings.data).is_ok(),
             lacks_join: lacks_join(settings),
+            is_witness: settings.witness,
             last: Mutex::default(),
         }
     }
 
     fn check(&self, content: &Content) -> Outlook {
         let edited = self.origin.as_deref().filter(|origin| content.as_ref() != Some(&origin.content));
-        let next = edited.map(|origin| self.read_again(origin));
-        let mut notices = Vec::new();
-        if next.as_ref().and_then(|it| it.as_ref().ok()).map_or(self.lacks_join, lacks_join) {
-            notices.push((ProblemKind::JoinIsOff, JOIN_IS_OFF.to_owned()));
-        }
-        // This is no alarm, because a rolling upgrade can install the file of the next build first.
-        if let Some(Err(problems)) = next {
-            let problems = problems.join("; ");
-            let message = format!("This build could not restart with its edited settings: {problems}.");
-            notices.push((ProblemKind::SettingsAreInvalid, message));
-        }
         let obstacle = self.uses_data.then(|| check_data(&self.data).err()).flatten();
-        Outlook { obstacles: Vec::from_iter(obstacle), notices }
+        let mut outlook = Outlook { obstacles: Vec::from_iter(obstacle), notices: Vec::new() };
+        // A program may delete a file that it generates at each start.
+        let exists = || edited.and_then(|it| it.file.as_ref()?.try_exists().ok()) != Some(false);
+        match edited.map_or(Ok(self.lacks_join), |origin| self.read_again(origin).map(|it| lacks_join(&it))) {
+            Ok(false) => {}
+            Ok(true) => outlook.notices.push((ProblemKind::JoinIsOff, JOIN_IS_OFF.to_owned())),
+            Err(problems) if content.is_none() && exists() => outlook.obstacles.extend(problems),
+            // This is no alarm, because a rolling upgrade can install the file of the next build first.
+            Err(problems) => {
+                let problems = problems.join("; ");
+                let message = format!("This build could not restart with its edited settings: {problems}.");
+                outlook.notices.push((ProblemKind::SettingsAreInvalid, message));
+            }
+        }
+        outlook
     }
 
     /// Only the program can check the values of its own settings.
+    /// Shares and DNS can hang, so this omits them.
     fn read_again(&self, origin: &Origin) -> Result<Settings, Vec<String>> {
         let mut values = sources(origin).read(&origin.definitions).map_err(|error| error.problems)?;
         values.origin = None;
@@ -79,6 +90,18 @@ impl Started {
         let (cluster, node) = self.ids;
         if next.data == self.data && (next.cluster_id, next.node_id) != self.ids {
             values.report(format!("the data belongs to node {node} of cluster {cluster}"));
+        }
+        if next.data == self.data && next.witness != self.is_witness {
+            values.report("`witness` can't change while the node has data");
+        }
+        let addresses = next.peer_address.iter().chain([&next.address]);
+        let checks =
+            (addresses.filter(|it| it.parse::<SocketAddr>().is_ok()).map(|it| next.check_exposure(it)))
+                .chain(next.trace.as_deref().map(check_trace))
+                .chain((next.data != self.data).then(|| check_data(&next.data)));
+        // After another problem, the settings contain placeholders.
+        if values.problems.is_empty() {
+            values.problems.extend(checks.filter_map(Result::err));
         }
         if values.problems.is_empty() { Ok(next) } else { Err(values.problems) }
     }

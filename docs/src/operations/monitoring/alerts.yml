@@ -107,7 +107,7 @@ groups:
         # RaftAlarm reports a failing scheduled backup earlier.
         # A node forgets its last backup when it restarts. Prometheus remembers it.
         # A date from a fast clock does not count. Without any backup, the cluster gets two days.
-        expr: time() - (max by (job) (max_over_time((raft_backup_timestamp_seconds < time() + 3600)[30d:5m])) or (0 * max by (job) (raft_has_leader offset 2d) and on (job) raft_has_leader)) > 2 * 86400
+        expr: time() - (max by (job) (max_over_time((raft_backup_timestamp_seconds < time() + 3600)[30d:15m])) or (0 * max by (job) (raft_has_leader offset 2d) and on (job) raft_has_leader)) > 2 * 86400
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }} has no backup from the last two days."

@@ -198,12 +198,14 @@ impl Clients {
     }
 
     /// Rejects the requests that would wait for a leader, because this node is no member.
-    pub(super) fn reject_as_removed(&mut self) {
+    pub(super) fn reject_as_removed(&mut self, raft: &Raft) {
         if self.forwards {
             self.new_writes.extend(self.forwarding.take_waiting());
             self.reject_writes(NO_MEMBER, |_| true);
         }
-        for read in self.new_reads.extract_if(.., |read| read.consistency != Consistency::Local) {
+        self.reads.fail_after(raft.applied_index().max(raft.membership_log_id().index), NO_MEMBER);
+        let new = self.new_reads.extract_if(.., |read| read.consistency != Consistency::Local);
+        for read in new.chain(self.reads.take_unconfirmed()) {
             read.answer(Err(ReadError::Unreachable { reason: NO_MEMBER.to_owned() }));
         }
     }

@@ -35,9 +35,10 @@ pub trait Workload: Send + Sync + 'static {
     /// Creates the state machine in its initial state.
     fn machine(&self) -> Self::Machine;
 
-    /// Creates the state machine of the previous release, to test an upgrade. Its [`StateMachine::version`]
-    /// must be lower than that of [`Workload::machine`]. All nodes then begin with this release, and are
-    /// upgraded during the run. Default: there is no previous release.
+    /// Creates the state machine of the previous release, to test an upgrade. All nodes begin with this
+    /// release, and are upgraded during the run. Its [`StateMachine::version`] must not exceed that of
+    /// [`Workload::machine`]. The versions can be equal, for example if the new release only adds a field.
+    /// Default: there is no previous release.
     fn previous_machine(&self) -> Option<Self::Machine> {
         None
     }

@@ -111,6 +111,12 @@ impl Reads {
         ready.flat_map(|(_, batch)| batch.reads).collect()
     }
 
+    /// Removes and returns the reads that have no read index yet.
+    pub(crate) fn take_unconfirmed(&mut self) -> impl Iterator<Item = Read> {
+        let requested = std::mem::take(&mut self.requested).into_values();
+        requested.chain(self.waiting.drain(..)).flat_map(|batch| batch.reads)
+    }
+
     /// Gives a new deadline to the reads that have waited for the leader to apply their entries. This node
     /// may need as long again.
     pub(crate) fn follow_commit(&mut self, commit: LogIndex, deadline: Time) {

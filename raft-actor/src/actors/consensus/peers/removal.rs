@@ -9,8 +9,8 @@ use crate::{
 };
 
 pub(crate) struct Removal {
-    /// The leader serves a removed node for twice as long. So the requests in progress still succeed.
-    grace: Duration,
+    /// How long the signs must last if the node has not witnessed its removal. They also occur at a start.
+    delay: Duration,
     was_member: bool,
     /// The peer that takes this node for a stranger. A node that has missed its removal has no other sign.
     pub(super) refused_by: Option<NodeId>,
@@ -19,7 +19,7 @@ pub(crate) struct Removal {
 
 impl Removal {
     pub(super) fn new(config: &Config) -> Removal {
-        Removal { grace: config.election_timeout_max / 2, was_member: false, refused_by: None, since: None }
+        Removal { delay: config.election_timeout_max / 2, was_member: false, refused_by: None, since: None }
     }
 
     /// Returns whether this node must refuse the requests that need a leader.
@@ -31,6 +31,6 @@ impl Removal {
         let is_new = raft.membership().members().is_empty() || (has_leader && !self.was_member);
         let has_left = !is_new && (!is_member || self.refused_by.is_some()) && raft.role() != Role::Leader;
         self.since = has_left.then(|| self.since.unwrap_or(now));
-        self.since.is_some_and(|since| now.since(since) >= self.grace)
+        self.since.is_some_and(|since| (self.was_member && !is_member) || now.since(since) >= self.delay)
     }
 }
