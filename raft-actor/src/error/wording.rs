@@ -10,7 +10,8 @@ pub const SNAPSHOT_FAILED: &str = "the application's snapshot code has failed";
 pub const SNAPSHOT_BUSY: &str = "no snapshot can be taken now";
 pub const NO_SNAPSHOTS: &str = "this node takes no snapshots";
 
-pub(crate) const NO_MEMBER: &str = "this node is no longer a member; send the request to another node";
+pub(crate) const NO_MEMBER: &str =
+    "this node is no longer a member, or has not caught up since it was added; use another node";
 
 /// The meaning of the reason in a [`WriteError::Rejected`](super::WriteError::Rejected).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

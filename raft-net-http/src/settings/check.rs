@@ -199,6 +199,8 @@ fn check_access(path: &Path, depth: usize) -> Result<(), String> {
     }
     // The node ignores copies, such as `META.bak`, and the files that a repair has set aside.
     let is_used = |name: &str| match name.split_once('.') {
+        Some(("META", "tmp")) => true,
+        Some((stem, "part")) => stem.starts_with("receive"),
         Some((stem, extension)) => !stem.is_empty() && ["seg", "snap", "redb"].contains(&extension),
         None => name != "lost+found",
     };

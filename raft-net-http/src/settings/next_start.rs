@@ -99,9 +99,10 @@ impl Started {
             (addresses.filter(|it| it.parse::<SocketAddr>().is_ok()).map(|it| next.check_exposure(it)))
                 .chain(next.trace.as_deref().map(check_trace))
                 .chain((next.data != self.data).then(|| check_data(&next.data)));
+        let failed = Vec::from_iter(checks.filter_map(Result::err));
         // After another problem, the settings contain placeholders.
         if values.problems.is_empty() {
-            values.problems.extend(checks.filter_map(Result::err));
+            values.problems = failed;
         }
         if values.problems.is_empty() { Ok(next) } else { Err(values.problems) }
     }
