@@ -284,7 +284,9 @@ fn health_promises_no_spare_for_a_witness() {
     cluster.kill(3);
     let operator = Operator::new([cluster.address(1)], TIMEOUT);
     let advice = wait_for(TIMEOUT, "a single problem", || {
-        let [problem] = operator.cluster_health().ok()?.1.problems.try_into().ok()?;
+        let mut problems = operator.cluster_health().ok()?.1.problems;
+        problems.retain(|it| it.name != "join_is_off");
+        let [problem] = problems.try_into().ok()?;
         Some(problem.message)
     });
     assert!(advice.starts_with("Node 3") && !advice.contains("spare"), "{advice}");
