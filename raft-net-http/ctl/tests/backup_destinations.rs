@@ -135,7 +135,11 @@ fn a_backup_that_fails_or_is_killed_leaves_nothing_behind() {
         kill_process(Pid::from_child(&child), signal).unwrap();
         assert_eq!(child.wait().unwrap().signal(), Some(signal.as_raw()));
         // Without `O_TMPFILE`, as on macOS, a shell deletes the file after `raftctl` has ended.
-        wait_until(Duration::from_secs(10), "the partial file to disappear", || names(directory).len() == 1);
+        if cfg!(not(target_os = "linux")) {
+            wait_until(Duration::from_secs(10), "the partial file to disappear", || {
+                names(directory).len() == 1
+            });
+        }
         assert_unchanged();
     }
 }

@@ -9,7 +9,7 @@ use crate::{
 };
 
 pub(crate) struct Removal {
-    /// How long the signs must last if the node has not witnessed its removal. They also occur at a start.
+    /// How long a node that has not seen its removal waits. A starting member can briefly look removed.
     delay: Duration,
     was_member: bool,
     /// The peer that takes this node for a stranger. A node that has missed its removal has no other sign.
