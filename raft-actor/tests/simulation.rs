@@ -9,8 +9,10 @@ use raft_actor::{
     state_machine::{Position, StateMachine, StateMachineError},
 };
 use raft_actor_testkit::{
-    Chance, Coverage, FaultKind, Faults, Operation, Simulation, Workload, invariants::STATE_MACHINE_SAFETY,
-    seeds, simulation::coverage,
+    Chance, Coverage, FaultKind, Faults, Operation, Simulation, Workload,
+    invariants::STATE_MACHINE_SAFETY,
+    seeds,
+    simulation::{NO_PANIC, coverage},
 };
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +27,8 @@ enum Bug {
     /// The output depends on state that does not come from the log.
     UnstableOutput,
     ClearPanics,
+    ReadPanics,
+    NextPanics,
 }
 
 /// The lists by number, and the number of commands applied.
@@ -134,6 +138,7 @@ impl Workload for Ledgers {
     }
 
     fn next(&self, client: u64, number: u64, chance: &mut Chance) -> Operation<Change, u64> {
+        assert!(self.0 != Bug::NextPanics, "a bug");
         let list = chance.below(3);
         match chance.below(10) {
             0..5 => Operation::Write(Change::Append { list, value: client << 32 | number }),
@@ -143,6 +148,7 @@ impl Workload for Ledgers {
     }
 
     fn read(machine: &LedgerMachine, list: &u64) -> Vec<u64> {
+        assert!(machine.bug != Bug::ReadPanics, "a bug");
         machine.ledger.lists.get(list).cloned().unwrap_or_default()
     }
 }
@@ -341,4 +347,12 @@ fn forged_messages_cannot_fence_a_new_cluster() {
 fn a_panic_is_reported_with_its_command_and_without_advice_for_operators() {
     let what = simulation(Bug::ClearPanics).run(1).unwrap_err().violation.what;
     assert!(what.contains("(a bug); the command is Clear { list: ") && !what.contains("skip"), "{what}");
+}
+
+#[test]
+fn a_panic_in_the_workload_fails_the_run() {
+    for bug in [Bug::ReadPanics, Bug::NextPanics] {
+        let violation = simulation(bug).run(1).unwrap_err().violation;
+        assert_eq!((violation.invariant, &*violation.what), (NO_PANIC, "a bug"));
+    }
 }

@@ -10,7 +10,7 @@ use std::{
     fmt,
     future::Future,
     ops::RangeInclusive,
-    panic::{AssertUnwindSafe, catch_unwind},
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     pin::pin,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -41,13 +41,15 @@ pub(crate) const WORK_TIME: RangeInclusive<Duration> = Duration::ZERO..=Duration
 pub struct SimRuntime {
     main_node: SimNode,
     seed: u64,
+    /// Whether a panic in a task ends the run, and not only that task.
+    pub(crate) forwards_panics: bool,
 }
 
 impl SimRuntime {
     /// Creates a simulator at time 0.
     pub fn new(seed: u64) -> SimRuntime {
         let main_node = SimNode::new(Executor::new(seed), 0, "simulator");
-        SimRuntime { main_node, seed }
+        SimRuntime { main_node, seed, forwards_panics: false }
     }
 
     /// Returns the seed.
@@ -186,6 +188,11 @@ impl SimRuntime {
             }
         };
         drop_quietly((body, ended));
+        if self.forwards_panics
+            && let Err(panic) = polled
+        {
+            resume_unwind(panic);
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

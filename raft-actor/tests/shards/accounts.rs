@@ -30,6 +30,7 @@ pub(super) enum Bug {
     WritesNewSnapshotsEarly,
     ChargesFeeEarly,
     ApplyPanics,
+    OneQueryPanics,
 }
 
 // The simulator runs all nodes on the thread of the test.
@@ -291,6 +292,7 @@ impl Queries for Bank {
     type Answer = Option<u64>;
 
     fn answer(&self, account: String) -> Option<u64> {
+        assert!(!has(Bug::OneQueryPanics) || CALLS.replace(1) > 0, "a bug");
         self.accounts.get(&account).map(|account| account.balance)
     }
 }

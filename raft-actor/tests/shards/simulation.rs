@@ -11,7 +11,8 @@ use raft_actor_testkit::{
     Chance, Faults, Operation, Simulation, Workload,
     invariants::{FLUSHED_IS_KEPT, STATE_MACHINE_SAFETY},
     simulation::{
-        Disk, DiskFault, ENCODABLE, MemoryDisk, ROUTING, SAME_STATE, SNAPSHOTS_WORK, STAYS_UP, coverage,
+        Disk, DiskFault, ENCODABLE, MemoryDisk, NO_PANIC, ROUTING, SAME_STATE, SNAPSHOTS_WORK, STAYS_UP,
+        coverage,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -45,6 +46,11 @@ fn a_nondeterministic_apply_is_found_although_no_client_sees_it() {
 #[test]
 fn a_panic_is_reported_with_its_command() {
     assert_found(Bug::ApplyPanics, false, STAYS_UP, "(a bug); the command is Order {");
+}
+
+#[test]
+fn a_panic_in_a_query_is_found() {
+    assert_found(Bug::OneQueryPanics, false, NO_PANIC, "a bug");
 }
 
 #[test]

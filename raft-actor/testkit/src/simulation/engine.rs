@@ -351,8 +351,7 @@ impl<P: Process> Engine<P> {
         }
     }
 
-    /// Starts the node whose disk is in this machine. Returns `None` if the start panics, or the machine
-    /// crashes.
+    /// Starts the node whose disk is in this machine. Returns `None` if the machine crashes.
     pub(super) async fn boot(self: &Arc<Self>, index: usize) -> Option<Result<(), StartError>> {
         let (sim_node, generation) = self.on_machine(index, |machine| {
             machine.generation += 1;
@@ -429,7 +428,7 @@ impl<P: Process> Engine<P> {
         let Machine { id, may_fail, .. } = self.machine(index);
         let id = id.unwrap_or_default();
         let Some(started) = self.boot(index).await else {
-            return self.fail(STAYS_UP, format!("node {id} panics during its start")).await;
+            return self.fail(STAYS_UP, format!("node {id} crashes during its start")).await;
         };
         match &started {
             Ok(()) => {}

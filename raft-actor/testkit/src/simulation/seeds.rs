@@ -19,7 +19,8 @@ pub(super) fn run_seed(
     monitor: &Monitor,
     simulate: impl AsyncFnOnce(&SimRuntime, &[PlannedFault]) -> Result<(), Violation>,
 ) -> Result<Report, Failure> {
-    let simulator = SimRuntime::new(stream_seed(seed, "scheduling", 0));
+    let mut simulator = SimRuntime::new(stream_seed(seed, "scheduling", 0));
+    simulator.forwards_panics = true;
     let run = || simulator.run_until(monitor.until_violation(Box::pin(simulate(&simulator, &plan))));
     let outcome = catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
         Err(Violation { invariant: NO_PANIC, what: panic_message(&*panic).to_owned() })
