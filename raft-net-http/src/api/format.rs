@@ -18,7 +18,8 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{
     Body, Failure,
     budget::{Budget, Limited},
-    invalid, json_fields,
+    invalid,
+    json_fields::{self, wrong_value::explain},
 };
 use crate::{common::media::JSON_LINES, server::guard::BodyBytesMax};
 
@@ -69,7 +70,7 @@ impl Format {
 
     fn read<T: Serialize + DeserializeOwned>(self, body: &[u8]) -> Result<T, Failure> {
         let decoded: Result<Limited<T>, String> = match self {
-            Format::Json => serde_json::from_slice(body).map_err(|error| error.to_string()),
+            Format::Json => serde_json::from_slice(body).map_err(|error| explain(body, &error)),
             Format::MessagePack => {
                 Encoding::MessagePack.decode_request(body).map_err(|error| error.to_string())
             }
@@ -126,7 +127,8 @@ pub fn from_json_within<T: Serialize + DeserializeOwned>(
 }
 
 fn strict_json<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
-    let value: Limited<T> = serde_json::from_slice(body).map_err(|error| unreadable(&error))?;
+    let value: Limited<T> =
+        serde_json::from_slice(body).map_err(|error| unreadable(&explain(body, &error)))?;
     let Some(field) = json_fields::first_ignored(body, &value) else { return Ok(value.0) };
     let message = format!(
         "the field {field:.200?} is unknown; check its spelling, or retry once all servers support it"

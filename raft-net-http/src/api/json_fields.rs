@@ -5,6 +5,7 @@
 //! refuses, keeps or otherwise notices nonsense in one of those.
 
 mod outline;
+pub(super) mod wrong_value;
 
 use std::{
     collections::BTreeMap,
@@ -77,11 +78,15 @@ fn find_ignored(
     let trials_max = ALIKE_MAX.max(TRIAL_BYTES_MAX / body.len());
     let best = candidates.found.map(|by_rank| by_rank.into_values().flatten().take(2 * CANDIDATES_MAX));
     let mut paths = best.into_iter().flatten().chain(candidates.others).take(trials_max);
-    let pointer = |step: Step<'_>| match step {
+    Some(pointer(&paths.find(|path| is_ignored(path) == Some(true))?))
+}
+
+fn pointer(path: &[Step<'_>]) -> String {
+    let text = |step: &Step<'_>| match step {
         Step::Name(name) => format!("/{}", name.replace('~', "~0").replace('/', "~1")),
         Step::Index(index) => format!("/{index}"),
     };
-    Some(paths.find(|path| is_ignored(path) == Some(true))?.into_iter().map(pointer).collect())
+    path.iter().map(text).collect()
 }
 
 /// Returns where a value is in valid JSON.

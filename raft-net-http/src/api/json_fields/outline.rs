@@ -1,4 +1,4 @@
-//! The names and texts of a JSON value. A `serde_json::Value` needs 600 bytes for the smallest object.
+//! A compact JSON value. A `serde_json::Value` needs 600 bytes for the smallest object.
 
 use std::{borrow::Cow, cell::Cell, fmt};
 
@@ -9,8 +9,10 @@ use serde::{
 
 pub(super) enum Outline<'a> {
     Null,
-    /// A number or a Boolean.
-    Scalar,
+    Bool(bool),
+    Unsigned(u64),
+    Signed(i64),
+    Float(f64),
     Text(Cow<'a, str>),
     Array(Box<[Outline<'a>]>),
     /// Sorted by name.
@@ -82,9 +84,9 @@ impl<'de> DeserializeSeed<'de> for Reader<'_> {
 }
 
 macro_rules! scalars {
-    ($($method:ident($type:ty))*) => {$(
-        fn $method<E: Error>(self, _: $type) -> Result<Outline<'de>, E> {
-            Ok(Outline::Scalar)
+    ($($method:ident($type:ty) $variant:ident)*) => {$(
+        fn $method<E: Error>(self, value: $type) -> Result<Outline<'de>, E> {
+            Ok(Outline::$variant(value as _))
         }
     )*};
 }
@@ -93,7 +95,8 @@ impl<'de> Visitor<'de> for Reader<'_> {
     type Value = Outline<'de>;
 
     scalars! {
-        visit_bool(bool) visit_u64(u64) visit_i64(i64) visit_u128(u128) visit_i128(i128) visit_f64(f64)
+        visit_bool(bool) Bool  visit_u64(u64) Unsigned  visit_i64(i64) Signed
+        visit_u128(u128) Float  visit_i128(i128) Float  visit_f64(f64) Float
     }
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
