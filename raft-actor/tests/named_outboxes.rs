@@ -108,6 +108,26 @@ fn a_backlog_fails_health_only_while_it_does_not_drain() {
 }
 
 #[test]
+fn the_alarm_of_a_failing_delivery_says_what_to_do() {
+    simulate_on_one_machine(1, async |runtime| {
+        let shop = || Sessions::new(Shop { mails: Outbox::new(10), hooks: Outbox::new(10) });
+        let cluster = Cluster::start(runtime, 1, Config::default(), shop).await.unwrap();
+        let node = cluster.node(cluster.leader().await);
+        node.deliver_outbox("hooks", async |_: FeedEvent<u8>| Ok(()));
+        node.deliver_outbox("mails", async |_: FeedEvent<u8>| Err("status 500".into()));
+        node.write(SessionCommand::WithoutSession(vec![0])).await.unwrap();
+        cluster.sleep(Duration::from_secs(60)).await;
+        let health = Health::of(&[(node.id(), node.status().await.into())].into());
+        let message = health.alarms.into_keys().next().unwrap().message;
+        assert!(
+            message.contains("status 500") && message.contains("`raftctl outbox list mails`"),
+            "{message}"
+        );
+        cluster.shutdown().await;
+    });
+}
+
+#[test]
 #[should_panic(expected = "add `plain_keys`")]
 fn deliver_refuses_an_outbox_whose_keys_would_change() {
     simulate_on_one_machine(1, async |runtime| {

@@ -12,7 +12,16 @@ const BURST_TIME: Duration = Duration::from_secs(2);
 pub(super) fn of(evidence: &Evidence) -> Vec<Alarm> {
     // One alarm per task, however many groups run it.
     let tasks: BTreeMap<_, _> = evidence.groups.values().flat_map(|it| &it.failing_tasks).collect();
-    let failing = |(name, reason)| format!("The task `{name}` fails: {reason}");
+    let failing = |(name, reason): (&String, _)| {
+        let problem = format!("The task `{name}` fails: {reason}");
+        if !evidence.groups.values().any(|it| it.outboxes.contains_key(name)) {
+            return problem;
+        }
+        format!(
+            "{problem}. The leader keeps retrying, so check the receiver. If it refuses only this event, \
+             find its key with `raftctl outbox list {name}`, and discard it with `raftctl outbox skip`."
+        )
+    };
     let of_tasks = tasks.into_iter().map(|task| ProblemKind::TaskFailing.alarm(failing(task)));
     // A follower can lag, and a drill delivers nothing.
     let leaders = evidence.groups.values().filter(|it| it.role == Role::Leader && !it.is_drill);

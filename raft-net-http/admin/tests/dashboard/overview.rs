@@ -169,3 +169,20 @@ fn a_viewer_with_a_token_gets_the_page_of_the_only_group_and_alarms_stay_text() 
     browser.wait_for_all("#advice li", &["Node 1: <img src=x> Run <b>fix</b>."]);
     browser.wait_for_all("#advice li *", &["<b>fix</b>"]);
 }
+
+#[test]
+#[ignore = "needs Chromium and chromedriver"]
+fn a_long_state_does_not_wrap_the_addresses() {
+    let browser = Browser::start();
+    let (nodes, _node) = Nodes::start_sharded();
+    browser.open(&nodes.address(1));
+    browser.resize(1280);
+    browser.wait_for_headline("All 4 groups have a leader.");
+    let lines = browser.run(
+        "document.querySelector('#machines .state').textContent = 'has a warning, '.repeat(20);
+         const range = new Range();
+         range.selectNodeContents(document.querySelector('#machines .address'));
+         return range.getClientRects().length",
+    );
+    assert_eq!(lines, 1);
+}
