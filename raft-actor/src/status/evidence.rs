@@ -43,6 +43,10 @@ pub struct Evidence {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unix_ms: Option<u64>,
+    /// Identifies the executable of the process. This is public only for `raft-actor-admin`.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub build: Option<String>,
 }
 
 impl Evidence {

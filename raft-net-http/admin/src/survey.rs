@@ -95,6 +95,8 @@ impl Survey {
         }
         report.framework_versions =
             self.evidence.iter().map(|(node, it)| (*node, it.framework_version.clone())).collect();
+        report.builds =
+            self.evidence.iter().filter_map(|(node, it)| Some((*node, it.build.clone()?))).collect();
         report
     }
 

@@ -1,4 +1,6 @@
-//! Shows the framework's version on each node.
+//! Shows the framework's version and the application's build on each node.
+
+use std::collections::BTreeMap;
 
 use raft_actor::types::NodeId;
 use raft_actor_client::HealthReport;
@@ -21,5 +23,17 @@ pub(crate) fn table_of_nodes(
         text += "\nThe contacted node is older than 0.1.3, and reports no versions. To see them, name an \
                  upgraded node with --node.\n";
     }
-    text
+    text + &different_builds(health)
+}
+
+fn different_builds(health: &HealthReport) -> String {
+    let mut nodes = BTreeMap::<_, Vec<_>>::new();
+    for (node, build) in &health.builds {
+        nodes.entry(build).or_default().push(node.to_string());
+    }
+    if nodes.len() < 2 {
+        return String::new();
+    }
+    let rows = Vec::from_iter(nodes.into_iter().map(|(build, nodes)| vec![build.clone(), nodes.join(", ")]));
+    format!("\nThe nodes run different executables:\n{}", table(&["BUILD", "NODES"], &rows))
 }

@@ -45,6 +45,20 @@ fn the_status_invents_no_version() {
 }
 
 #[test]
+fn the_status_lists_the_builds_while_they_differ() {
+    for nodes in [Nodes::start(3, 0), Nodes::start_groups(3, 0, &[&[1, 2, 3], &[2, 3]])] {
+        let builds = status_json(&nodes.address(1))["health"]["builds"].take();
+        let build = builds["1"].as_str().unwrap();
+        assert_eq!(builds, json!({ "1": build, "2": build, "3": build }));
+        assert!(!run(&nodes.address(1), &["status"]).unwrap().contains("BUILD"));
+    }
+    let mut cluster = status_json(&Nodes::start(3, 0).address(1));
+    cluster["health"]["builds"] = json!({ "1": "0000000a", "2": "0000000b", "3": "0000000a" });
+    let status = run(&always("200 OK", &cluster.to_string()), &["status"]).unwrap();
+    assert!(status.contains("BUILD     NODES\n0000000a  1, 3\n0000000b  2\n"), "{status}");
+}
+
+#[test]
 fn the_option_prints_the_version_of_the_framework() {
     let output = std::process::Command::new(env!("CARGO_BIN_EXE_raftctl")).arg("--version").output().unwrap();
     let expected = format!("raftctl {FRAMEWORK_VERSION}\n");

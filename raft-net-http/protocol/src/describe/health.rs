@@ -41,6 +41,10 @@ pub struct HealthReport {
     /// 0.1.3. Empty if the node that has collected the responses is that old, because it drops the versions.
     #[serde(default)]
     pub framework_versions: BTreeMap<NodeId, Option<String>>,
+    /// An id of the executable on each node that has responded. Copies of an executable have the same id.
+    /// Nodes before 0.1.5 neither report it nor pass it on.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub builds: BTreeMap<NodeId, String>,
     /// The [awaited voters](raft_actor::status::GroupHealth::awaited_voters) of each group that has any.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub awaited_voters: BTreeMap<GroupId, BTreeSet<NodeId>>,
@@ -144,6 +148,7 @@ impl HealthReport {
             groups,
             // Evidence that was derived from statuses has no version, whatever the node runs.
             framework_versions: BTreeMap::new(),
+            builds: BTreeMap::new(),
             awaited_voters: awaited.filter(|(_, nodes)| !nodes.is_empty()).collect(),
             wanted_voters: wanted.filter(|(_, count)| *count > 0).collect(),
             stand_ins: health.groups.values().flat_map(|it| it.stand_ins.clone()).collect(),
