@@ -147,8 +147,24 @@ step_semver() {
     compare_apis "$baseline"
 }
 
+# check_template VERSION: compiles the template of a release with today's crates, as the owner of a copy would.
+check_template() {
+    local copy=$scratch/template-$1
+    echo "    the template of $1"
+    mkdir "$copy"
+    git archive "${releases[$1]}:example-app/template" | tar -x -m -C "$copy"
+    sed -i -e "s|\"\.\./raft-actor/|\"$PWD/|" \
+        -e "s|git = \"$placeholder\"|path = \"$PWD/raft-net-http/service\"|" "$copy/Cargo.toml"
+    cp Cargo.lock "$copy"
+    cargo check --quiet --all-targets --manifest-path "$copy/Cargo.toml"
+}
+
 step_older_releases() {
     compare_apis "${older_releases[@]}"
+    local version
+    for version in "${older_releases[@]}" "$baseline"; do
+        check_template "$version"
+    done
     need_program ip iproute2
     need_releases "${older_releases[@]}"
     with_releases in_pool "$older_upgrades"
