@@ -17,6 +17,7 @@ use futures_util::future::join_all;
 use tokio::sync::oneshot;
 
 use super::{
+    peers::unreachable,
     requests::{Reply, Request},
     routing::{Outcome, RETRY_MAX, Router, Target},
 };
@@ -30,6 +31,9 @@ const RENEW_EVERY: Duration = Duration::from_millis(250);
 
 /// Deliveries continue if the destination of the backup takes no data for this long.
 const IDLE_MAX: Duration = Duration::from_secs(60);
+
+/// The content of [`Reply::Held`].
+type Held = (u64, Vec<GroupId>);
 
 /// Dropping it releases the deliveries.
 pub(super) struct Hold {
@@ -134,7 +138,8 @@ impl Lease {
     }
 
     async fn ask_all(&self, duration: Duration) -> Vec<(NodeId, Option<Outcome>)> {
-        let (router, request) = (&self.router, Request::Hold { backup: self.backup, duration });
+        let millis = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+        let (router, request) = (&self.router, Request::Hold { backup: self.backup, millis });
         // A dead follower must cost little time, but a busy leader must get enough.
         let time = router.config.election_timeout_max.saturating_mul(self.lock().misses.saturating_add(1));
         let ask = |node| {
@@ -154,7 +159,8 @@ impl State {
     /// Returns the groups that the node leads.
     fn record(&mut self, node: NodeId, reply: Option<Outcome>) -> Vec<GroupId> {
         match reply {
-            Some(Ok(Reply::Held { stamp, leads })) => {
+            Some(Ok(Reply::Held(held))) => {
+                let Ok((stamp, leads)) = postcard::from_bytes::<Held>(&held) else { return Vec::new() };
                 // A follower that responds late has delivered nothing, because its groups had other leaders.
                 if !self.has_begun || (leads.is_empty() && !self.stamps.contains_key(&node)) {
                     self.stamps.insert(node, stamp);
@@ -183,11 +189,12 @@ impl State {
 
 impl Router {
     /// Carries out a [`Request::Hold`].
-    pub(super) async fn hold_deliveries(&self, backup: u64, duration: Duration) -> Reply {
-        let now = self.runtime().now();
+    pub(super) async fn hold_deliveries(&self, backup: u64, millis: u64) -> Outcome {
+        let (now, duration) = (self.runtime().now(), Duration::from_millis(millis));
         let stamp = self.map_node.0.delivery_gate().hold(backup, now, now.after(duration));
         let groups = Vec::from_iter(self.routes().replicas.keys().copied());
         let leads = groups.into_iter().map(|group| async move { self.leads(group).await.then_some(group) });
-        Reply::Held { stamp, leads: join_all(leads).await.into_iter().flatten().collect() }
+        let held: Held = (stamp, join_all(leads).await.into_iter().flatten().collect());
+        Ok(Reply::Held(postcard::to_allocvec(&held).map_err(unreachable)?.into()))
     }
 }

@@ -3,8 +3,6 @@
 //! In the router, they contain the application's values without a type. They have the types only while they
 //! are encoded or applied.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -71,7 +69,7 @@ pub(super) enum Request<C = Input, Q = Input> {
     /// [Holds](super::hold) the receiver's deliveries for this long.
     Hold {
         backup: u64,
-        duration: Duration,
+        millis: u64,
     },
 }
 
@@ -93,7 +91,7 @@ impl<C, Q> Request<C, Q> {
             Request::TakeOver { old, new } => Request::TakeOver { old, new },
             Request::IsLeaving => Request::IsLeaving,
             Request::Stages => Request::Stages,
-            Request::Hold { backup, duration } => Request::Hold { backup, duration },
+            Request::Hold { backup, millis } => Request::Hold { backup, millis },
         }
     }
 }
@@ -126,11 +124,8 @@ pub(super) enum Reply<O = Output, A = Output> {
     IsLeaving(bool),
     /// Encoded with Postcard, because each application would otherwise compile their codecs.
     Stages(Bytes),
-    /// The stamp of the node's last delivery, and the data groups that it leads.
-    Held {
-        stamp: u64,
-        leads: Vec<GroupId>,
-    },
+    /// The stamp of the node's last delivery, and the data groups that it leads. Encoded like `Stages`.
+    Held(Bytes),
 }
 
 impl<O, A> Reply<O, A> {
@@ -149,7 +144,7 @@ impl<O, A> Reply<O, A> {
             Reply::Feed(page) => Reply::Feed(page),
             Reply::IsLeaving(is_leaving) => Reply::IsLeaving(is_leaving),
             Reply::Stages(stages) => Reply::Stages(stages),
-            Reply::Held { stamp, leads } => Reply::Held { stamp, leads },
+            Reply::Held(held) => Reply::Held(held),
         }
     }
 }

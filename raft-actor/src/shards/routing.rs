@@ -349,7 +349,7 @@ impl Router {
             Request::TakeOver { old, new } => Ok(Reply::Step(self.take_over(&replica()?, old, new).await)),
             Request::IsLeaving => Ok(Reply::IsLeaving(self.is_leaving.load(Ordering::Relaxed))),
             Request::Stages => replica()?.list_stages().await,
-            Request::Hold { backup, duration } => Ok(self.hold_deliveries(backup, duration).await),
+            Request::Hold { backup, millis } => self.hold_deliveries(backup, millis).await,
             Request::Release => Ok(Reply::Release(self.release())),
             Request::Check { exporter, checksum } => self.check(target, exporter, checksum).await,
             Request::Backup(request) => self.serve_backup(&replica()?, target, request).await,
