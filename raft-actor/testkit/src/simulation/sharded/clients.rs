@@ -21,13 +21,15 @@ use super::{
 use crate::{
     invariants::ensure,
     simulation::{
-        ANSWERS, Call, Chance, Command, EXACTLY_ONCE, Operation, Outcome, Output, coverage, engine::Engine,
+        ANSWERS, Call, Chance, Command, EXACTLY_ONCE, NO_PANIC, Operation, Outcome, Output, coverage,
+        engine::Engine,
     },
 };
 use raft_actor::{
     BatchStateMachine, ClientConfig, ClientError, Consistency, NodeId, ShardClient, ShardId, WriteError,
     client::Connection,
-    error::SessionError,
+    error::{ReadError, SessionError},
+    internal::QUERY_FAILED,
     sessions::{SessionCommand, SessionId, SessionOutput},
     shards::{shard_of_command, shard_of_query},
     types::Time,
@@ -186,10 +188,16 @@ impl<W: ShardedWorkload> Cluster<'_, W> {
         let level: Consistency =
             if chance.once_in(3) { Consistency::Lease } else { Consistency::Linearizable };
         let needed: usize = self.world.histories.lengths()[shard.0 as usize];
-        let seen: Option<Seen<W>> = match self.any_machine() {
-            Ok(machine) => self.answered("a read", machine.read(shard, level, query.clone())).await.ok(),
-            Err(_) => None,
+        let result = match self.any_machine() {
+            Ok(machine) => self.answered("a read", machine.read(shard, level, query.clone())).await,
+            Err(_) => Err(ReadError::Stopped),
         };
+        if let Err(ReadError::Rejected { reason }) = &result
+            && reason.contains(QUERY_FAILED)
+        {
+            self.world.monitor.fail(NO_PANIC, format!("{query:?}: {reason}"));
+        }
+        let seen: Option<Seen<W>> = result.ok();
         self.world.monitor.note(if seen.is_some() { coverage::READS } else { coverage::READS_FAILED });
         seen.map_or(Outcome::Failed, |seen| {
             self.world.histories.report(self.world.histories.read(shard, needed, query, &seen));
