@@ -120,7 +120,7 @@ fn the_alarm_of_a_failing_delivery_says_what_to_do() {
         let health = Health::of(&[(node.id(), node.status().await.into())].into());
         let message = health.alarms.into_keys().next().unwrap().message;
         assert!(
-            message.contains("status 500") && message.contains("`raftctl outbox list mails`"),
+            message.contains("status 500") && message.contains("`raftctl outbox skip mails mails-"),
             "{message}"
         );
         cluster.shutdown().await;

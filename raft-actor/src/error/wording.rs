@@ -10,6 +10,9 @@ pub const SNAPSHOT_FAILED: &str = "the application's snapshot code has failed";
 pub const SNAPSHOT_BUSY: &str = "no snapshot can be taken now";
 pub const NO_SNAPSHOTS: &str = "this node takes no snapshots";
 
+/// The key of the event follows, and then a colon.
+pub(crate) const CANNOT_DELIVER: &str = "cannot deliver event ";
+
 pub(crate) const NO_MEMBER: &str =
     "this node is no longer a member, or has not caught up since it was added; use another node";
 

@@ -169,8 +169,8 @@ fn not_held(cause: String) -> ReadError {
 }
 
 fn without_map(error: WriteError) -> ReadError {
-    let advice: &str = "if its majority is gone for good, run `raft-storage recover` as \"Recover group 0\" \
-                        in the book describes";
+    let advice: &str = "if its majority is gone for good, run `raft-storage recover` as \"Continue the \
+                        cluster from one node\" in the book describes";
     ReadError::Unreachable { reason: format!("{error}; {advice}") }
 }
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{Alarm, Evidence, problems::ProblemKind};
-use crate::types::Role;
+use crate::{error::wording::CANNOT_DELIVER, types::Role};
 
 /// A burst of events raises no alarm if the receiver takes it within this time.
 const BURST_TIME: Duration = Duration::from_secs(2);
@@ -12,17 +12,7 @@ const BURST_TIME: Duration = Duration::from_secs(2);
 pub(super) fn of(evidence: &Evidence) -> Vec<Alarm> {
     // One alarm per task, however many groups run it.
     let tasks: BTreeMap<_, _> = evidence.groups.values().flat_map(|it| &it.failing_tasks).collect();
-    let failing = |(name, reason): (&String, _)| {
-        let problem = format!("The task `{name}` fails: {reason}");
-        if !evidence.groups.values().any(|it| it.outboxes.contains_key(name)) {
-            return problem;
-        }
-        format!(
-            "{problem}. The leader keeps retrying, so check the receiver. If it refuses only this event, \
-             find its key with `raftctl outbox list {name}`, and discard it with `raftctl outbox skip`."
-        )
-    };
-    let of_tasks = tasks.into_iter().map(|task| ProblemKind::TaskFailing.alarm(failing(task)));
+    let of_tasks = tasks.into_iter().map(|(name, reason)| failing_task(name, reason));
     // A follower can lag, and a drill delivers nothing.
     let leaders = evidence.groups.values().filter(|it| it.role == Role::Leader && !it.is_drill);
     let filling = leaders
@@ -41,4 +31,15 @@ pub(super) fn of(evidence: &Evidence) -> Vec<Alarm> {
         ProblemKind::IdempotencyKeysFull.alarm(message)
     });
     of_tasks.chain(of_outboxes).chain(of_keys).collect()
+}
+
+fn failing_task(name: &str, reason: &str) -> Alarm {
+    let mut message = format!("The task `{name}` fails: {reason}");
+    if let Some((key, _)) = reason.strip_prefix(CANNOT_DELIVER).and_then(|rest| rest.split_once(": ")) {
+        message += &format!(
+            ". The leader keeps retrying, so check the receiver. If it will never accept this event, \
+             discard the event with `raftctl outbox skip {name} {key}`."
+        );
+    }
+    ProblemKind::TaskFailing.alarm(message)
 }

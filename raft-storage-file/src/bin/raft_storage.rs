@@ -536,16 +536,15 @@ fn recover_cluster(disk: &Arc<dyn Disk>, flags: &ArgMatches, out: &mut dyn Write
              - Without shards, start this node with its usual command. Once it serves reads, delete the\n  \
              old copies, and add the other nodes as new nodes.\n\
              - With shards, delete nothing yet, because other nodes may have the only copies of other\n  \
-             groups. If group 0 has lost its quorum, follow \"Recover group 0\" in the book. Otherwise,\n  \
-             follow \"Continue a data group from a survivor\"."
+             groups. If group 0 has lost its quorum, follow \"Continue the cluster from one node\" in the\n  \
+             book. Otherwise, follow \"Continue a data group from a survivor\"."
         )?,
         None => writeln!(
             out,
             "Nothing was changed. If you can start a majority of the voters with their data, do that\n\
              instead: then nothing is lost. Otherwise, look at the data directory of every remaining node.\n\
              Choose the one whose last entry has the highest term, and among those the highest index.\n\
-             With shards, first read \"Recover group 0\" or \"Continue a data group from a survivor\"\n\
-             in the book.\n\n\
+             With shards, first choose a procedure in \"Recover from a lost majority\" in the book.\n\n\
              To turn that node into a new cluster, add --{CONSENT}.\n\
              This has consequences:\n\
              - Acknowledged writes that this directory does not contain are lost for good.\n\

@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 
 use super::gate::Gate;
 use crate::{
-    error::WriteError,
+    error::{WriteError, wording::CANNOT_DELIVER},
     node::{Consistency, FeedEvent, Node, Untyped, retry::Retry},
     runtime::{BoxFuture, Runtime as _, Watch, sleep, timeout},
     state_machine::{FeedView, Page, StateMachineError, reason_of},
@@ -233,7 +233,7 @@ impl Leader {
             let key = event.idempotency_key();
             let record = self.acknowledge_at(due, shard, (progress.sent > after).then_some(progress.sent));
             if let Either::Left((Err(reason), _)) = select(pin!(self.attempt(event)), pin!(record)).await {
-                result = Err(format!("cannot deliver event {key}: {reason}"));
+                result = Err(format!("{CANNOT_DELIVER}{key}: {reason}"));
                 break;
             }
             progress.sent = number;

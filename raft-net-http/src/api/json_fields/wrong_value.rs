@@ -3,7 +3,7 @@
 //! serde buffers the content of tagged enums and of `flatten`. So neither the position of an error nor a
 //! wrapper such as `serde_path_to_error` can name a field there.
 
-use serde::de::{Error as _, Unexpected};
+use serde::de::Unexpected;
 use serde_json::Error;
 
 use super::{Path, Step, outline::Outline, pointer};
@@ -22,6 +22,8 @@ pub(in crate::api) fn explain(body: &[u8], error: &Error) -> String {
     match pointers.len() {
         0 => return message,
         1..=POINTERS_MAX => {}
+        // These fields may all be valid, and the position says more.
+        _ if error.line() > 0 => return message,
         _ => pointers[POINTERS_MAX] = "elsewhere".to_owned(),
     }
     format!("{message}; such a value is at {}", pointers.join(" and "))
@@ -46,15 +48,18 @@ fn find<'a>(value: &'a Outline<'_>, quote: &str, path: &mut Path<'a>, pointers: 
 /// `quote` is a text such as `string "3", expected u32`.
 fn is_quoted(value: &Outline<'_>, quote: &str) -> bool {
     let unexpected = match value {
-        Outline::Null => Unexpected::Unit,
+        Outline::Null => return quote.starts_with("null,"),
         Outline::Bool(value) => Unexpected::Bool(*value),
         Outline::Unsigned(number) => Unexpected::Unsigned(*number),
         Outline::Signed(number) => Unexpected::Signed(*number),
-        Outline::Float(number) => Unexpected::Float(*number),
+        // serde_json formats floats in its own way.
+        Outline::Float(number) => {
+            let digits = quote.strip_prefix("floating point `").and_then(|rest| rest.split('`').next());
+            return digits.is_some_and(|digits| digits.parse() == Ok(*number));
+        }
         Outline::Text(text) => Unexpected::Str(text),
         Outline::Array(_) => Unexpected::Seq,
         Outline::Object(_) => Unexpected::Map,
     };
-    let message = Error::invalid_type(unexpected, &"").to_string();
-    message.split_once(": ").is_some_and(|(_, own)| quote.starts_with(own))
+    quote.starts_with(&unexpected.to_string())
 }
