@@ -8,7 +8,7 @@ pub use crate::{
         allowance::Allowance,
         blame::outside_command,
         database::{DatabaseFailure, DatabaseMonitor, DatabaseWork},
-        digest::{build_of, request_fingerprint, request_hash},
+        digest::{build_id, build_of, request_fingerprint, request_hash},
         message_pack::command_text,
         named_outbox::outbox_name,
         records::position_in,

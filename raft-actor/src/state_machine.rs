@@ -35,7 +35,7 @@ pub(crate) use budget::with_budget;
 pub use database::SharedMonitor;
 pub(crate) use database::{DatabaseFailure, DatabaseMonitor, DatabaseWork};
 pub use digest::Digest;
-pub(crate) use digest::{build_of, executable_id};
+pub(crate) use digest::{build_id, build_of, executable_id};
 pub use encoding::{Encoding, check_command};
 pub(crate) use encoding::{check_decodable, encode, encode_or_explain, explain_decoding, explain_encoding};
 pub(crate) use feed::Page;

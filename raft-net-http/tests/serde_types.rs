@@ -144,12 +144,12 @@ fn the_error_for_a_wrong_value_names_its_field_in_a_tagged_command() {
     let error = |body: &str| from_json::<Command>(body.as_bytes()).err().unwrap().to_string();
     for value in [r#""3""#, r#""a: \"b\"\n""#, "256", "-1", "2.0", "1e99", "true", "null", "{}"] {
         let error = error(&format!(r#"{{"key":"33","tags":[2,{value},25],"type":"Set"}}"#));
-        assert!(error.ends_with(r#"expected u8; such a value is at "/tags/1""#), "{error}");
+        assert!(error.ends_with(r#"expected u8; check the value at "/tags/1""#), "{error}");
     }
     for (fields, end) in [
-        (r#""key":[]"#, r#"is at "/key""#),
-        (r#""key":"k","steps":[{"type":"Scan","all":1}]"#, r#"is at "/steps/0/all""#),
-        (r#""key":"yes","force":"yes""#, r#"is at "/force" and "/key""#),
+        (r#""key":[]"#, r#"value at "/key""#),
+        (r#""key":"k","steps":[{"type":"Scan","all":1}]"#, r#"value at "/steps/0/all""#),
+        (r#""key":"yes","force":"yes""#, r#"value at "/force" and "/key""#),
         (r#""key":"k","tags":[-1,-1,-1,-1,-1,-1]"#, r#""/tags/2" and "/tags/3" and elsewhere"#),
         (r#""force":true"#, "missing field `key`"),
     ] {

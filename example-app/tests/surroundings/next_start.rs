@@ -76,3 +76,12 @@ fn a_node_that_waits_because_of_join_logs_how_to_create_a_cluster() {
         cluster.wait_for_log(1, "start its first members once with `join = false`");
     }
 }
+
+#[test]
+fn a_start_logs_the_build_that_the_status_shows() {
+    let mut cluster = cluster(1);
+    cluster.start(1);
+    cluster.wait_for_log(1, "is ready at");
+    let status: serde_json::Value = serde_json::from_str(&get(&cluster, 1, "/raft/v1/cluster").1).unwrap();
+    cluster.wait_for_log(1, &format!("build={}", status["health"]["builds"]["1"].as_str().unwrap()));
+}

@@ -40,7 +40,7 @@ use crate::{
         mailbox::Addr,
     },
     shutdown::{ActorGuard, ShutdownState},
-    state_machine::SharedMonitor,
+    state_machine::{SharedMonitor, build_id},
     storage::{LogStorage, SnapshotStorage},
     transport::Transport,
     types::{GroupId, HardState, LogId, LogIndex, NodeId, Term},
@@ -201,6 +201,7 @@ impl Parts {
             term = %raft.term(),
             last = %raft.last_log_id(),
             voters = raft.membership().voters().len(),
+            build = %build_id(),
             "starting"
         );
         if let Some(fence) = raft.fence().filter(|_| !raft.has_yielded()) {

@@ -101,3 +101,8 @@ impl fmt::Debug for Digest {
 pub fn build_of<T: ?Sized>() -> u64 {
     hash_of_bytes(executable_id(), type_name::<T>().as_bytes())
 }
+
+/// The id of the executable that operators see.
+pub fn build_id() -> String {
+    format!("{:08x}", executable_id() as u32)
+}

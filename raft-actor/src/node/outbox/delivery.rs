@@ -23,6 +23,8 @@ use crate::{
     types::{ShardId, Term, Time},
 };
 
+const LOG_TARGET: &str = "raft_actor::node::outbox";
+
 const ATTEMPT_MAX: Duration = Duration::from_secs(60);
 
 /// How many events a process delivers at a time. Each belongs to another shard. Retries after a slow failure
@@ -188,6 +190,9 @@ impl Leader {
             hangs = result.is_err() && self.node.0.runtime.now().since(began) >= SLOW_FAILURE;
             drop(turn);
             if progress.sent > sent {
+                if retry.is_failing() {
+                    tracing::info!(target: LOG_TARGET, node = %self.node.id(), task, "delivering again");
+                }
                 retry.succeeded();
             }
             match result {
@@ -196,7 +201,7 @@ impl Leader {
                 Err(reason) => {
                     if !retry.is_failing() {
                         tracing::warn!(
-                            target: "raft_actor::node::outbox",
+                            target: LOG_TARGET,
                             node = %self.node.id(), task, ?reason, "cannot deliver; retrying"
                         );
                     }

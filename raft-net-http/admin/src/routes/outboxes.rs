@@ -53,8 +53,8 @@ pub(crate) async fn skip(target: Target, body: Bytes) -> Answer<()> {
     let key =
         key.ok_or_else(|| ApiError::new(ErrorKind::Invalid, "the body needs the `key` of the event"))?;
     let message = format!(
-        "{key:.80?} is not the key of the oldest waiting event, in the outbox or in a shard; it may have \
-         been delivered, or its shard may be moving; see `raftctl outbox list`"
+        "{key:.80?} is not the key of the oldest waiting event, in the outbox or in a shard; it may wait \
+         behind another one, have been delivered, or be in a moving shard; see `raftctl outbox list`"
     );
     let survey = target.shared.survey(target.group).await;
     let mut failure =

@@ -11,7 +11,7 @@ use raft_actor::{
     FRAMEWORK_VERSION,
     events::EventKind,
     groups::Groups,
-    internal::{ProblemKind, build_of},
+    internal::{ProblemKind, build_id},
     node::AnyNode,
     status::{Evidence, Status},
     types::{ClusterId, GroupId, NodeId},
@@ -117,7 +117,7 @@ impl Process {
             evidence.notices.insert(ProblemKind::UserKeysFull.name().to_owned(), message.to_owned());
         }
         evidence.framework_version = Some(FRAMEWORK_VERSION.to_owned());
-        evidence.build = Some(format!("{:08x}", build_of::<()>() as u32));
+        evidence.build = Some(build_id());
         evidence.unix_ms = Some(now());
         evidence
     }

@@ -26,7 +26,7 @@ pub(in crate::api) fn explain(body: &[u8], error: &Error) -> String {
         _ if error.line() > 0 => return message,
         _ => pointers[POINTERS_MAX] = "elsewhere".to_owned(),
     }
-    format!("{message}; such a value is at {}", pointers.join(" and "))
+    format!("{message}; check the value at {}", pointers.join(" and "))
 }
 
 fn find<'a>(value: &'a Outline<'_>, quote: &str, path: &mut Path<'a>, pointers: &mut Vec<String>) {
