@@ -276,13 +276,17 @@ fn a_slow_election_does_not_delay_the_failover_after_the_disks_have_recovered() 
             test.leader().await;
             test.wait(longest * 60).await;
             test.nodes.keys().for_each(|id| test.write_time(*id, Duration::ZERO));
-            let leader = test.leader().await;
+            // Either a fast write or a long idle time ends the longer timeouts.
             if seed % 2 == 0 {
-                test.write_for(leader, longest).await;
+                test.write_for(test.leader().await, longest).await;
+            } else {
+                test.wait(longest * 60).await;
             }
-            // The next node in turn would not wait for the random part of its timeout.
-            for node in [leader.0 % 5 + 1, leader.0] {
-                test.cluster.crash(node);
+            let leader = test.leader().await;
+            // The next node in turn would not wait for the random part of its timeout. After a crash, which
+            // closes connections, no node would.
+            for node in [NodeId(leader.0 % 5 + 1), leader] {
+                test.nodes.keys().for_each(|other| test.cluster.network.partition(node, *other));
             }
             let survivor = NodeId((leader.0 + 1) % 5 + 1);
             assert!(test.write_for(survivor, longest * 2).await > 0, "seed {seed}");
