@@ -18,7 +18,7 @@ struct Pair {
     cluster: Cluster,
     certificates: Option<PathBuf>,
     peer_addresses: Option<[String; 2]>,
-    watches: Option<Process>,
+    watches: Vec<Process>,
 }
 
 impl Pair {
@@ -56,19 +56,22 @@ impl Pair {
         });
     }
 
-    /// Opens watches on node 1 until it refuses one.
+    /// Opens watches on node 1 until it refuses one. It opens one at a time, because a busy machine can't
+    /// finish many TLS handshakes at once before the node closes their connections.
     fn watch(&mut self) {
-        let responses = self.cluster.data(1).with_file_name("responses");
-        let mut curl = self.curl(1, "/v3/watch?[1-1000]");
-        curl.args(["--parallel", "--parallel-immediate", "--parallel-max", "100", "--no-buffer"]).args([
-            "--no-progress-meter",
-            "--data",
-            r#"{"create_request":{"key":"cXVpZXQ="}}"#,
-        ]);
-        self.watches = Some(Process::spawn(curl.stdout(File::create(&responses).unwrap())).unwrap());
-        wait_until(TIMEOUT, "a refused watch", || {
-            fs::read_to_string(&responses).unwrap().contains("has reached its limit of")
-        });
+        for number in 0..200 {
+            let file = self.cluster.data(1).with_file_name(format!("watch-{number}"));
+            let mut curl = self.curl(1, "/v3/watch");
+            curl.args(["--no-buffer", "--data", r#"{"create_request":{"key":"cXVpZXQ="}}"#]);
+            self.watches.push(Process::spawn(curl.stdout(File::create(&file).unwrap())).unwrap());
+            let has = |words: &str| fs::read_to_string(&file).unwrap().contains(words);
+            let is_refused = || has("has reached its limit of");
+            wait_until(TIMEOUT, "a created or refused watch", || has("\"created\"") || is_refused());
+            if is_refused() {
+                return;
+            }
+        }
+        panic!("node 1 accepts as many watches as it may open files");
     }
 }
 
@@ -78,7 +81,7 @@ fn peers_and_probes_get_through(with_tls: bool, with_peer_port: bool) {
     cluster.under.insert(1, ["sh", "-c", "ulimit -n 200; exec \"$@\"", "sh"].map(str::to_owned).to_vec());
     let certificates = with_tls.then(|| certificates(&cluster, "certs"));
     let peer_addresses = with_peer_port.then(|| [(); 2].map(|()| crate::ports::reserve().to_string()));
-    let mut pair = Pair { cluster, certificates, peer_addresses, watches: None };
+    let mut pair = Pair { cluster, certificates, peer_addresses, watches: Vec::new() };
     (1..=2).for_each(|node| pair.start(node));
     pair.wait_for(1, "/v3/kv/put", "200 OK");
 
@@ -94,7 +97,7 @@ fn peers_and_probes_get_through(with_tls: bool, with_peer_port: bool) {
         pair.wait_for(1, probe, "200 OK");
     }
 
-    pair.watches = None;
+    pair.watches.clear();
     pair.wait_for(1, "/v3/kv/put", "200 OK");
     assert!(!pair.cluster.log(1).contains("Too many open files"), "{}", pair.cluster.log(1));
 }
@@ -104,7 +107,7 @@ fn listeners_for_events_do_not_crowd_out_the_health_check() {
     let mut cluster = cluster(2);
     cluster.under.insert(1, ["sh", "-c", "ulimit -n 200; exec \"$@\"", "sh"].map(str::to_owned).to_vec());
     let peer_addresses = Some([(); 2].map(|()| crate::ports::reserve().to_string()));
-    let mut pair = Pair { cluster, certificates: None, peer_addresses, watches: None };
+    let mut pair = Pair { cluster, certificates: None, peer_addresses, watches: Vec::new() };
     (1..=2).for_each(|node| pair.start(node));
     pair.wait_for(1, "/v3/kv/put", "200 OK");
 
