@@ -6,6 +6,7 @@ use std::{
     net::TcpStream,
     path::PathBuf,
     process::Command,
+    time::Duration,
 };
 
 use raft_harness::process::Process;
@@ -59,19 +60,21 @@ impl Pair {
     /// Opens watches on node 1 until it refuses one. It opens one at a time, because a busy machine can't
     /// finish many TLS handshakes at once before the node closes their connections.
     fn watch(&mut self) {
-        for number in 0..200 {
+        for number in self.watches.len()..200 {
             let file = self.cluster.data(1).with_file_name(format!("watch-{number}"));
             let mut curl = self.curl(1, "/v3/watch");
-            curl.args(["--no-buffer", "--data", r#"{"create_request":{"key":"cXVpZXQ="}}"#]);
-            self.watches.push(Process::spawn(curl.stdout(File::create(&file).unwrap())).unwrap());
+            curl.args(["--no-buffer", "--show-error", "--data", r#"{"create_request":{"key":"cXVpZXQ="}}"#]);
+            let mut watch = Process::spawn(curl.stdout(File::create(&file).unwrap())).unwrap();
             let has = |words: &str| fs::read_to_string(&file).unwrap().contains(words);
-            let is_refused = || has("has reached its limit of");
-            wait_until(TIMEOUT, "a created or refused watch", || has("\"created\"") || is_refused());
-            if is_refused() {
+            wait_until(TIMEOUT, "a watch to begin or to end", || {
+                has("\"created\"") || watch.exit_within(Duration::ZERO).is_some()
+            });
+            self.watches.push(watch);
+            if has("has reached its limit of") {
                 return;
             }
         }
-        panic!("node 1 accepts as many watches as it may open files");
+        panic!("node 1 has refused none of 200 watches");
     }
 }
 
@@ -93,6 +96,8 @@ fn peers_and_probes_get_through(with_tls: bool, with_peer_port: bool) {
     let _silent: Vec<TcpStream> = ports.flat_map(silent).collect();
     pair.start(2);
     pair.wait_for(2, "/v3/kv/put", "200 OK");
+    // The killed peer may have left a connection free for clients.
+    pair.watch();
     for probe in ["/livez", "/readyz", "/metrics"] {
         pair.wait_for(1, probe, "200 OK");
     }
