@@ -53,6 +53,8 @@ mod shards;
 mod simulated_upgrades;
 mod simulation;
 mod slow_apply;
+mod slow_commands;
+mod slow_links;
 mod snapshot_transfers;
 mod snapshots;
 mod stalled_apply;

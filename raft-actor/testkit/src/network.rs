@@ -8,6 +8,7 @@
 //! * [`Network::tear`] breaks a link after it has delivered none, some or all messages of a batch.
 //! * [`Network::freeze`] stops a node from reading. A link to this node accepts part of a batch and then
 //!   waits.
+//! * [`Network::bandwidth`] limits the bytes per second between two nodes.
 //!
 //! [`Network::loss`], [`Network::duplicate`] and [`Network::reorder`] break the contract on purpose, because
 //! Raft must tolerate more faults than a correct transport causes.
@@ -64,6 +65,10 @@ struct State {
     cuts: BTreeSet<(NodeId, NodeId)>,
     /// Extra delay per direction, as (from, to).
     slow: BTreeMap<(NodeId, NodeId), Duration>,
+    /// The bytes per second in each direction, or 0 for no limit.
+    bandwidth: u64,
+    /// For each direction, until when the limited bandwidth is in use, and how many bytes have used it.
+    carried: BTreeMap<(NodeId, NodeId), (Time, u64)>,
     /// Nodes that have stopped reading.
     frozen: BTreeSet<NodeId>,
     faults: Faults,
@@ -108,6 +113,8 @@ impl Network {
             hosted: BTreeMap::new(),
             cuts: BTreeSet::new(),
             slow: BTreeMap::new(),
+            bandwidth: 0,
+            carried: BTreeMap::new(),
             frozen: BTreeSet::new(),
             faults: NO_FAULTS,
             watchers: BTreeMap::new(),
@@ -178,6 +185,17 @@ impl Network {
         }
     }
 
+    /// Limits each direction between two nodes to this rate, which their links and groups share. A message
+    /// arrives only when its last byte has. The default is 0, which means no limit.
+    pub fn bandwidth(&self, bytes_per_second: u64) {
+        self.lock().bandwidth = bytes_per_second;
+    }
+
+    /// Returns how many bytes were sent to `node` while the [bandwidth](Network::bandwidth) was limited.
+    pub fn bytes_carried_to(&self, node: NodeId) -> u64 {
+        self.lock().carried.iter().filter(|((_, to), _)| *to == node).map(|(_, (_, bytes))| bytes).sum()
+    }
+
     /// Stops `node` from reading, as if its process were suspended. A link to this node accepts part of the
     /// next batch and then waits until the node reads again. After one second, the link breaks.
     pub fn freeze(&self, node: NodeId) {
@@ -196,6 +214,7 @@ impl Network {
         let mut state = self.lock();
         state.cuts.clear();
         state.slow.clear();
+        state.bandwidth = 0;
         state.faults = NO_FAULTS;
         for node in std::mem::take(&mut state.frozen) {
             state.wake_watchers(node);
@@ -314,6 +333,14 @@ impl State {
             return None;
         };
         Some((interruption, self.random.usize(..=count)))
+    }
+
+    /// Returns when a message will have crossed the limited bandwidth, behind those that already wait for it.
+    fn reserve(&mut self, route: Route, bytes: u64, now: Time) -> Time {
+        let nanos = (bytes * 1_000_000_000).checked_div(self.bandwidth).unwrap_or(0);
+        let (until, carried) = self.carried.entry((route.from, route.to)).or_default();
+        (*until, *carried) = (now.max(*until).after(Duration::from_nanos(nanos)), *carried + bytes);
+        *until
     }
 
     fn chance(&mut self, probability: f64) -> bool {
@@ -462,7 +489,8 @@ impl PeerLink for NetworkLink {
         if std::mem::replace(&mut self.broken, true) {
             return Err(self.unreachable(Lost::Broken));
         }
-        match self.send_all(batch).await {
+        let is_limited = self.network.lock().bandwidth > 0 && !batch.is_empty();
+        match if is_limited { self.send_slowly(batch).await } else { self.send_all(batch).await } {
             Ok(()) => self.broken = false,
             // The batch is lost without an error. The next send finds the link broken.
             Err(Lost::Cut) => batch.clear(),
@@ -494,6 +522,18 @@ impl NetworkLink {
 
     fn is_busy(&self) -> bool {
         lock(&self.in_flight).is_delivering
+    }
+
+    /// Like [`NetworkLink::send_all`], but each message first waits for the bandwidth.
+    async fn send_slowly(&self, batch: &mut Vec<Envelope>) -> Result<(), Lost> {
+        let runtime = &*self.network.0.runtime;
+        for envelope in batch.iter() {
+            let due = self.network.lock().reserve(self.route, envelope.message.size_bytes(), runtime.now());
+            sleep_until(runtime, due).await;
+            self.send_all(&mut vec![envelope.clone()]).await?;
+        }
+        batch.clear();
+        Ok(())
     }
 
     /// Sends the whole batch. `batch` is empty only if this succeeds.

@@ -6,6 +6,7 @@
 //! [`SimRuntime::trace_hash`] shows whether two runs were the same.
 
 use std::{
+    cell::Cell,
     collections::{BTreeMap, BTreeSet},
     fmt,
     future::Future,
@@ -32,6 +33,16 @@ const RUN_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// How long blocking work takes, unless [`SimNode::set_work_time`] changes it.
 pub(crate) const WORK_TIME: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_micros(100);
+
+thread_local! {
+    static EXTRA_WORK: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
+/// Prolongs the blocking work that calls this by a virtual time, for example to make one command slow. The
+/// node sees no progress during that time, so the commands of one batch add up.
+pub fn take_time(time: Duration) {
+    EXTRA_WORK.set(EXTRA_WORK.get() + time);
+}
 
 /// The simulator. Dropping it drops all its tasks.
 ///
@@ -334,8 +345,9 @@ impl Runtime for SimNode {
         let (node, (done, end)) = (self.clone(), oneshot::channel::<()>());
         let task = async move {
             sleep(&node, before).await;
+            EXTRA_WORK.take();
             work();
-            sleep(&node, whole - before).await;
+            sleep(&node, whole - before + EXTRA_WORK.take()).await;
             drop(done);
         };
         self.spawn(name, Affinity::Any, Box::pin(task));

@@ -19,6 +19,7 @@ mod outboxes;
 mod panics;
 mod planned_changes;
 mod server;
+mod slowness;
 mod store;
 
 use std::{fs, pin::pin, sync::Arc, time::Duration};
@@ -38,6 +39,7 @@ pub use self::{
     },
     outboxes::has_events,
     panics::check as panic_on_poison,
+    slowness::work_for,
     store::CountingStore,
 };
 pub use super::storage::Startup;
@@ -96,6 +98,7 @@ fn run_recipe(recipe: Recipe) -> Result<(Report, Pairs), String> {
                 during(cluster.run_clients(EPISODES + 1), changes).await;
                 cluster.check_data().await;
             }
+            Box::pin(cluster.check_slowness(Chance::stream(seed, "slowness", 1))).await;
             cluster.check_skips();
             Box::pin(cluster.check_outboxes()).await;
         };

@@ -36,6 +36,9 @@ impl<const HAS_OUTBOXES: bool> Store for Counters<HAS_OUTBOXES> {
             tables.enqueue(outbox, at, &(key, count))?.expect("the outbox has room");
         }
         mixed::panic_on_poison(&padding);
+        if mixed::work_for(&padding) {
+            tables.insert(RECENT, &(key, -count), &"x".repeat(padding.len()))?;
+        }
         Ok(count)
     }
 }

@@ -54,7 +54,7 @@ impl Cluster<'_> {
         join_all((0..CLIENTS).map(client)).await;
     }
 
-    async fn write(&self, server: &Server, key: u8, padding: usize) -> bool {
+    pub(super) async fn write(&self, server: &Server, key: u8, padding: usize) -> bool {
         if self.recipe.has_keys() {
             return Box::pin(self.write_with_new_key(server, key, padding)).await;
         }
@@ -80,7 +80,7 @@ impl Cluster<'_> {
         result.is_ok()
     }
 
-    async fn read(&self, server: &Server, key: u8, level: Consistency) -> bool {
+    pub(super) async fn read(&self, server: &Server, key: u8, level: Consistency) -> bool {
         let began = self.runtime.now().0;
         let revision = server.read(level, Query { key, deviation: None }).await;
         let response = revision.map(|revision| (began, self.runtime.now().0, revision, false));

@@ -20,6 +20,9 @@ pub(super) struct Counters {
     steady: Outbox<Event>,
     #[serde(default, skip_serializing_if = "is_unused")]
     flaky: Outbox<Event>,
+    /// Makes the snapshots large.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    ballast: Vec<Bytes>,
 }
 
 /// The size of a snapshot affects a run, so the seeds without events must not see the outboxes.
@@ -47,6 +50,7 @@ impl StateMachine for Counters {
             outbox.push(at, (key, count)).expect("the outbox has room");
         }
         super::panics::check(&padding);
+        self.ballast.extend(super::slowness::work_for(&padding).then_some(padding));
         count
     }
 }

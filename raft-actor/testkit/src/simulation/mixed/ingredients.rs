@@ -94,6 +94,20 @@ ingredients! {
         /// `apply` panics on some commands. See [`FIRST_SEED_WITH_PANICS`].
         Panics: 0,
     }
+    SETTINGS {
+        /// `skip_panics` is off, unlike in a `Service`. So the leader does not apply first.
+        BareNodes: 15,
+    }
+    SLOWNESS {
+        /// One command takes almost `request_timeout`.
+        SlowCommand: 25,
+        /// A command that takes longer returns again and again.
+        SlowTask: 15,
+        /// The leader goes while a follower has much to apply.
+        LongReplay: 25,
+        /// Large entries and a snapshot cross links of a few Mbit/s.
+        SlowLinks: 15,
+    }
     ACTIONS {
         /// A running node reports a step of self-repair.
         RepairStep: 0,
@@ -162,6 +176,12 @@ impl Recipe {
             drawn.retain(|it| ![Ingredient::Spares, Ingredient::Twin].contains(it));
         }
         drawn.extend((seed >= FIRST_SEED_WITH_KEYS).then_some(Ingredient::Keys));
+        if !drawn.contains(&Ingredient::Panics) {
+            let mut chance = Chance::stream(seed, "slowness", 0);
+            let slowness = SLOWNESS.iter().filter(|_| !has_changes);
+            drawn
+                .extend(SETTINGS.iter().chain(slowness).filter(|it| chance.below(100) < it.1).map(|it| it.0));
+        }
         let nodes = *chance.pick(&[3, 3, 3, 5]);
         let config = config(&drawn, nodes, &mut chance);
         let setup = Setup { nodes, config, disk_time: chance.millis(0, 4), disks, is_upgraded: true };
@@ -212,7 +232,7 @@ fn config(drawn: &BTreeSet<Ingredient>, nodes: u64, chance: &mut Chance) -> Conf
     config.promotion_lag_max = *chance.pick(&[10, 1000]);
     config.digest_interval = Duration::from_secs(3);
     config.self_repair = drawn.contains(&Ingredient::SelfRepair);
-    config.skip_panics = Some(drawn.contains(&Ingredient::Panics));
+    config.skip_panics = Some(!drawn.contains(&Ingredient::BareNodes));
     config.lease_reads = drawn.contains(&Ingredient::LeaseReads);
     if drawn.contains(&Ingredient::Spares) {
         (config.voters, config.voter_timeout) = (nodes, chance.millis(2000, 10_000));
@@ -232,7 +252,7 @@ impl fmt::Display for Recipe {
             f,
             "{} voters with {:?}",
             self.setup.nodes,
-            [FEATURES, STORE_FEATURES, REQUESTS].map(|it| self.among(it)).concat()
+            [FEATURES, SETTINGS, STORE_FEATURES, REQUESTS].map(|it| self.among(it)).concat()
         )
     }
 }

@@ -22,7 +22,7 @@ const MAIN: GroupId = GroupId(0);
 const GRACE: Duration = Duration::from_secs(30);
 
 impl Cluster<'_> {
-    async fn terminate(&self, index: usize) {
+    pub(super) async fn terminate(&self, index: usize) {
         match self.machine(index).node {
             Some(server) if !server.terminate(GRACE).await => self.crash(index, 0),
             _ => self.engine.crash(index, 0),

@@ -308,6 +308,7 @@ impl Observer for ActionObserver {
         let has_shrunk = self.size.swap(size, Ordering::Relaxed) > size && step.raft.role() == Role::Leader;
         for effect in step.effects {
             panics::observe(self.group, effect);
+            super::slowness::observe(effect);
             if let Effect::SelfRepair { action } = effect {
                 self.record(Ingredient::RepairStep, action);
                 if has_shrunk {

@@ -11,9 +11,9 @@ use raft_actor::{
     sessions::{SessionCommand, SessionOutput},
 };
 
-/// Increments a counter, calls [`panic_on_poison`](super::panic_on_poison) with the padding, and returns the
-/// count. A query returns the count of its key. The seeds with keys also need
-/// [two outboxes](super::has_events).
+/// Increments a counter, passes the padding to [`panic_on_poison`](super::panic_on_poison) and
+/// [`work_for`](super::work_for), and returns the count. A query returns the count of its key. The seeds with
+/// keys also need [two outboxes](super::has_events).
 pub trait CountingStore:
     SimulatedStore<Command = (u8, Bytes), Output = i64> + Queries<Query = u8, Answer = i64>
 {
