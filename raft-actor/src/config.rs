@@ -72,8 +72,8 @@ pub struct Config {
     /// `Service`, and false in any other node. Default: None.
     pub skip_panics: Option<bool>,
     /// Timeout of a write or a read. At least `election_timeout_max`. A leader transfers leadership if its
-    /// state machine makes no progress for three quarters of this time. With `skip_panics`, a read on a
-    /// follower gets this time again once the leader has applied its entries. Default: 5 s.
+    /// state machine makes no progress for this time. With `skip_panics`, a read on a follower gets this
+    /// time again once the leader has applied its entries. Default: 5 s.
     pub request_timeout: Duration,
     /// Maximum time that a shutdown waits for the disk and the state machine. The server of `raft-net-http`
     /// then gives the remaining responses and streams the same time, rounded down to whole seconds, but at
@@ -237,12 +237,6 @@ impl Config {
 
     pub(crate) fn skips_panics(&self) -> bool {
         self.skip_panics == Some(true)
-    }
-
-    /// Returns after how long without progress a state machine counts as hanging. This is less than
-    /// `request_timeout`, so that the retry of a client finds the next leader.
-    pub(crate) fn apply_timeout(&self) -> Duration {
-        self.request_timeout / 4 * 3
     }
 
     /// How long a shutdown waits for the state machine to apply committed writes, before it transfers

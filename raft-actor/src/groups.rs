@@ -323,7 +323,7 @@ fn preferred_leader(group: GroupId, status: &Status) -> Option<NodeId> {
     // Only a leader knows its peers.
     let peer = status.peers.get(&preferred)?;
     let responds = peer.last_contact.is_some_and(|silence| Some(silence) < status.election_timeout);
-    (responds && peer.state == PeerState::Replicate).then_some(preferred)
+    (responds && peer.state == PeerState::Replicate && !peer.is_behind).then_some(preferred)
 }
 
 impl fmt::Debug for Groups {

@@ -128,19 +128,26 @@ pub struct AppendEntriesReply {
     pub outcome: AppendOutcome,
 }
 
+/// Entries or commands beyond this size go in further messages. A peer hears nothing until a message has
+/// arrived whole, so on a slow link, a large one would cause an election.
+pub(crate) const PART_BYTES: u64 = 32 << 10;
+
 /// Says whether the state machine of a node can apply the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Readiness {
     /// The newest version of the application's commands that the node can apply.
     pub version: u32,
     /// Set if the node has lost its state. It then needs a snapshot that covers at least this entry.
-    /// The highest possible index means that the state machine is blocked, and that no snapshot helps.
+    /// The highest possible index means that the state machine is blocked, and that no snapshot helps. The
+    /// index before that one means that it works, but has much to apply.
     pub needs_snapshot: Option<LogIndex>,
 }
 
 impl Readiness {
     /// No snapshot covers this entry. So leaders of every release send none, and choose another successor.
     pub(crate) const BLOCKED: LogIndex = LogIndex(u64::MAX);
+    /// Older leaders treat this like `BLOCKED`.
+    pub(crate) const BEHIND: LogIndex = LogIndex(u64::MAX - 1);
 }
 
 /// How a follower handled an AppendEntries message.

@@ -106,6 +106,16 @@ pub struct Status {
     /// last progress.
     #[serde(default)]
     pub apply_stalled_for: Option<Duration>,
+    /// Whether the node has too much to apply to serve a request now: an entry has waited for
+    /// `request_timeout`, or the node still applies its log after a restart or an absence. `None` in the
+    /// status of a release that does not report it.
+    #[serde(default)]
+    pub is_behind: Option<bool>,
+    /// The age of the last confirmed read, if only slow commands can delay it. This is public only for
+    /// `raft-actor-admin`.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub read_confirmed_ago: Option<Duration>,
     /// Whether the node has its turn for a snapshot, backup or digest of a large state, or waits for it.
     #[serde(default)]
     pub is_housekeeping: bool,
@@ -239,6 +249,9 @@ pub struct PeerStatus {
     /// caught up.
     #[serde(default)]
     pub fenced: bool,
+    /// Whether the peer has last reported [`Status::is_behind`].
+    #[serde(skip)]
+    pub(crate) is_behind: bool,
     /// The newest version of the application's commands that the peer can apply. 0 if the peer has not
     /// reported it in this term.
     #[serde(default)]

@@ -94,7 +94,11 @@ fn a_voter_with_any_problem_is_no_spare() {
         (Cause::CatchingUp, |nodes| peer(nodes, 3).lag = 1001),
         (Cause::CatchingUp, |nodes| peer(nodes, 3).state = PeerState::Snapshot),
         (Cause::CatchingUp, |nodes| peer(nodes, 3).match_index = LogIndex(1)),
-        (Cause::CatchingUp, |nodes| status(nodes, 3).commit_index = LogIndex(20_000)),
+        (Cause::CatchingUp, |nodes| status(nodes, 3).is_behind = Some(true)),
+        (Cause::CatchingUp, |nodes| {
+            let node = status(nodes, 3);
+            (node.is_behind, node.commit_index) = (None, LogIndex(20_000));
+        }),
         (Cause::CatchingUp, |nodes| {
             let node = status(nodes, 3);
             node.membership = node.membership.clone().with_incarnation(NodeId(3), 0);

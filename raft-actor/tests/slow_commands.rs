@@ -94,9 +94,17 @@ fn a_command_below_the_request_timeout_fails_no_request() {
                 let node = test.node(u64::from(number) % 3 + 1);
                 let write = node.write(if number == 0 { millis } else { 0 });
                 assert_eq!(join(write, node.read(|_| ())).await, (Ok(()), Ok(())), "{millis}, {number}");
-                assert_eq!(problem_of(&test, node.id().0).await, None, "{millis}, {number}");
             });
-            join_all(requests).await;
+            let probes = async {
+                for number in 0..120 {
+                    test.cluster.sleep(SECOND / 10).await;
+                    let node = number % 3 + 1;
+                    assert_eq!(problem_of(&test, node).await, None, "{millis}, {number}");
+                    let ago = test.node(node).status().await.read_confirmed_ago;
+                    assert!(number < 3 || ago.is_some_and(|it| it < SECOND), "`/readyz` needs this");
+                }
+            };
+            join(join_all(requests), probes).await;
             assert_eq!(term(&test, leader).await, before);
         });
     }
@@ -196,6 +204,7 @@ fn the_node_that_can_serve_succeeds_a_leader_that_stops_or_crashes() {
                 test.node(leader).shutdown().await;
             }
             test.crash(leader);
+            test.cluster.sleep(SECOND / 100).await;
             let write = timeout(&simulator.node("client"), SECOND, test.node(current).write(0)).await;
             assert_eq!(write, Some(Ok(())), "seed {seed}");
             assert_eq!(term(&test, current).await, before + 1, "seed {seed}");

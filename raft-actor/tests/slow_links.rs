@@ -1,6 +1,6 @@
 //! Snapshots and entries on links with a limited bandwidth, which the groups share. All times are virtual.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{cell::Cell, io, panic::resume_unwind, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -18,14 +18,21 @@ const SECOND: Duration = Duration::from_secs(1);
 const MBIT: u64 = 125_000;
 const RECEIVER: NodeId = NodeId(3);
 
-/// Its snapshots have this size.
+thread_local!(static PANICS: Cell<u32> = const { Cell::new(0) });
+
+/// Its snapshots have this size. It panics on a command that begins with 1.
 struct Large(u64);
 
 impl StateMachine for Large {
     type Command = Bytes;
     type Output = ();
 
-    fn apply(&mut self, _: Position, _: Bytes) {}
+    fn apply(&mut self, _: Position, command: Bytes) {
+        if command.first() == Some(&1) {
+            PANICS.set(PANICS.get() + 1);
+            resume_unwind(Box::new("poison"));
+        }
+    }
 
     fn snapshot(&self) -> Option<SnapshotView> {
         let bytes = self.0 as usize;
@@ -116,7 +123,6 @@ fn a_snapshot_crosses_a_slow_link_once_and_at_its_speed() {
             let sent = site.network.bytes_carried_to(RECEIVER);
             let text =
                 format!("{groups} groups, {mbit} Mbit/s: {sent} bytes for {bytes}, {took:?} for {ideal:?}");
-            println!("{text}");
             assert!(sent < bytes * 11 / 10 && took < ideal * 13 / 10, "{text}");
             assert_eq!(site.terms().await, terms, "{text}");
         });
@@ -138,13 +144,13 @@ fn a_snapshot_is_not_repeated_after_its_link_has_slowed_down() {
 }
 
 #[test]
-fn a_snapshot_reaches_a_distant_node_quickly() {
+fn distance_does_not_count_as_a_slow_link() {
     simulate(1, async |simulator| {
         let site = Site::start(simulator, 1, 24 << 20).await;
         site.leave_receiver_behind().await;
         site.network.slow(NodeId(1), RECEIVER, SECOND * 35 / 100);
-        // The window of 4 MiB allows no less than six round trips.
-        assert!(site.await_snapshots(SECOND * 8).await < SECOND * 8);
+        // With the smallest window, this would take 18 minutes.
+        assert!(site.await_snapshots(SECOND * 15).await < SECOND * 15);
     });
 }
 
@@ -160,6 +166,51 @@ fn a_burst_of_large_entries_causes_no_election() {
             let writes = join_all(leaders.map(|it| it.write(vec![0; 25_000].into()))).await;
             assert!(writes.iter().all(Result::is_ok), "{groups} groups, {mbit} Mbit/s");
             assert_eq!(site.terms().await, terms, "{groups} groups, {mbit} Mbit/s");
+        });
+    }
+}
+
+#[test]
+fn a_burst_of_forwarded_writes_causes_no_election() {
+    simulate(1, async |simulator| {
+        let site = Site::start(simulator, 1, 0).await;
+        let terms = site.terms().await;
+        site.network.bandwidth(2 * MBIT);
+        let followers = site.processes[1..].iter().cycle().take(16);
+        let writes = join_all(followers.map(|(_, nodes)| nodes[0].write(vec![0; 25_000].into()))).await;
+        assert!(writes.iter().all(Result::is_ok));
+        assert_eq!(site.terms().await, terms);
+    });
+}
+
+#[test]
+fn a_follower_does_not_apply_a_skipped_command_whose_decision_is_in_a_later_part() {
+    simulate(1, async |simulator| {
+        let site = Site::start(simulator, 1, 0).await;
+        site.network.detach(RECEIVER);
+        let results = join_all([1, 0].map(|it| site.leaders()[0].write(vec![it; 40_000].into()))).await;
+        assert_eq!((results[0].is_ok(), results[1].is_ok()), (false, true));
+        site.network.bandwidth(10 * MBIT);
+        site.network.attach(RECEIVER, site.processes[2].0.inbox());
+        sleep(&*site.simulator, SECOND * 2).await;
+        assert_eq!(site.processes[2].1[0].read(|_| ()).await, Ok(()));
+        assert_eq!(PANICS.get(), 1);
+    });
+}
+
+#[test]
+fn an_entry_that_silences_the_links_causes_no_endless_elections() {
+    for seed in 0..4 {
+        simulate(seed, async |simulator| {
+            let site = Site::start(simulator, 1, 0).await;
+            let terms = site.terms().await;
+            site.network.bandwidth(2 * MBIT);
+            let _ = site.leaders()[0].write(vec![0; 2_000_000].into()).await;
+            sleep(&*site.simulator, SECOND * 30).await;
+            for (_, nodes) in &site.processes {
+                assert_eq!(nodes[0].write(Bytes::new()).await, Ok(()));
+            }
+            assert!(site.terms().await - terms <= 3, "seed {seed}");
         });
     }
 }

@@ -16,11 +16,20 @@ use raft_actor::{
     state_machine::{Position, StateMachine},
     types::{NodeId, Term},
 };
-use raft_actor_testkit::{Cluster, seeds};
+use raft_actor_testkit::{Cluster, SimRuntime, seeds};
 
 use crate::support::{Sum, TestCluster, simulate};
 
 const SECOND: Duration = Duration::from_secs(1);
+
+/// Starts a cluster with the settings of a `Service`.
+async fn running(simulator: &Arc<SimRuntime>) -> TestCluster {
+    let mut config = Config::default();
+    config.skip_panics = Some(true);
+    let mut test = TestCluster::with(simulator, config, Sum::default);
+    test.start_all().await;
+    test
+}
 
 fn set_work_time(test: &TestCluster, node: NodeId, seconds: u32) {
     test.machines.machine(node).set_work_time(SECOND * seconds..=SECOND * seconds);
@@ -37,7 +46,7 @@ async fn roles(test: &TestCluster) -> [NodeId; 3] {
 fn another_node_takes_over_whichever_request_makes_the_leader_hang() {
     for request in 0..4 {
         simulate(request, async |simulator| {
-            let test = TestCluster::running(&simulator).await;
+            let test = running(&simulator).await;
             let [leader, follower, _] = roles(&test).await;
             let node = test.node(leader.0);
             set_work_time(&test, leader, 3600);
@@ -58,12 +67,12 @@ fn another_node_takes_over_whichever_request_makes_the_leader_hang() {
 fn a_hanging_node_leads_only_after_it_has_recovered_despite_its_priority() {
     for seed in 0..seeds(8) {
         simulate(seed, async |simulator| {
-            let mut test = TestCluster::running(&simulator).await;
+            let mut test = running(&simulator).await;
             let [leader, hanging, other] = roles(&test).await;
             test.node(leader.0).set_priority(hanging, 255).await.unwrap();
             set_work_time(&test, hanging, 60);
             assert_eq!(test.node(leader.0).write(1).await, Ok(1));
-            test.cluster.sleep(SECOND * 5).await;
+            test.cluster.sleep(SECOND * 6).await;
             set_work_time(&test, hanging, 0);
             let status = test.node(hanging.0).status().await;
             assert!(status.apply_stalled_for.is_some());
@@ -86,7 +95,7 @@ fn a_hanging_node_leads_only_after_it_has_recovered_despite_its_priority() {
 #[test]
 fn a_hanging_node_with_the_only_complete_log_passes_it_on() {
     simulate(1, async |simulator| {
-        let mut test = TestCluster::running(&simulator).await;
+        let mut test = running(&simulator).await;
         let [leader, hanging, behind] = roles(&test).await;
         test.crash(behind.0);
         set_work_time(&test, hanging, 3600);
@@ -100,7 +109,7 @@ fn a_hanging_node_with_the_only_complete_log_passes_it_on() {
 }
 
 #[test]
-fn the_leader_stays_if_commands_are_slow_on_every_node() {
+fn without_skip_panics_the_leader_stays_if_commands_are_slow_on_every_node() {
     for seed in 0..seeds(4) {
         simulate(seed, async |simulator| {
             let test = TestCluster::running(&simulator).await;
@@ -126,7 +135,7 @@ fn the_leader_stays_if_commands_are_slow_on_every_node() {
 #[test]
 fn requests_to_a_hanging_node_end_and_leave_nothing_behind() {
     simulate(1, async |simulator| {
-        let test = TestCluster::running(&simulator).await;
+        let test = running(&simulator).await;
         let ([leader, ..], clock) = (roles(&test).await, simulator.node("client"));
         let (node, captured) = (test.node(leader.0), Arc::new(()));
         set_work_time(&test, leader, 3600);
@@ -153,7 +162,7 @@ fn requests_to_a_hanging_node_end_and_leave_nothing_behind() {
 #[test]
 fn a_backup_ends_if_its_own_snapshot_hangs() {
     simulate(1, async |simulator| {
-        let test = TestCluster::running(&simulator).await;
+        let test = running(&simulator).await;
         let [leader, ..] = roles(&test).await;
         set_work_time(&test, leader, 1);
         let hang_after_the_read = async {

@@ -165,7 +165,7 @@ forward! {
     /// Returns the newest version of the application's commands that the state machine can apply.
     pub fn version(&self) -> u32;
     /// Returns how long the state machine has been hanging, or `None` if it works. It hangs if it has work,
-    /// and makes no progress for three quarters of `request_timeout`.
+    /// and makes no progress for `request_timeout`.
     pub fn apply_stalled_for(&self, now: Time) -> Option<Duration>;
     /// Returns the term of this leader once the state machine has applied the first entry of the term. The
     /// state then contains everything that earlier leaders have committed. Returns `None` on all other nodes.

@@ -14,7 +14,7 @@ use std::{
 
 use super::addresses::Addresses;
 use crate::{
-    message::Envelope,
+    message::{Envelope, PART_BYTES},
     runtime::{Affinity, Backoff, SharedRuntime, sleep},
     transport::{PeerLink, TransportError},
     types::{GroupId, NodeId},
@@ -24,8 +24,9 @@ use crate::{
 const RETRY_MIN: Duration = Duration::from_millis(2);
 const RETRY_MAX: Duration = Duration::from_millis(100);
 
-/// A group can add more messages to a batch as long as its part of the batch is smaller than this.
-const GROUP_BYTES_MAX: u64 = 256 << 10;
+/// A group can add more messages to a batch as long as its part of the batch is smaller than this. On a slow
+/// link, the heartbeats of the other groups wait for that part.
+const GROUP_BYTES_MAX: u64 = PART_BYTES;
 
 /// After this time, the connection sends an empty batch, so that the transport notices if the peer has
 /// disappeared. Otherwise, the connection for elections could be dead for hours until it is needed.

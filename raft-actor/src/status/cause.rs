@@ -8,7 +8,7 @@ use crate::types::LogIndex;
 /// A member that lacks more committed entries is catching up. By default, it could not become a voter either.
 const LAG_MAX: u64 = 1000;
 
-/// A member that has more committed entries to apply is catching up.
+/// A member that has more committed entries to apply is catching up, if its release has no better measure.
 const APPLY_LAG_MAX: u64 = 10_000;
 
 /// Replaces the election timeout of a leader that does not report it.
@@ -99,7 +99,7 @@ impl Cause {
             (status.replication_error.is_some(), Cause::CannotReplicate),
             (status.apply_stalled_for.is_some(), Cause::ApplyStalled),
             (status.fence.is_some(), Cause::Fenced),
-            (unapplied > APPLY_LAG_MAX, Cause::CatchingUp),
+            (status.is_behind.unwrap_or(unapplied > APPLY_LAG_MAX), Cause::CatchingUp),
             (status.storage_warning.is_some(), Cause::Storage),
             (status.refusal.is_some() && is_alone, Cause::Disputed),
         ];

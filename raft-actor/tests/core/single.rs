@@ -21,7 +21,7 @@ fn a_batch_causes_one_write_one_message_per_peer_and_one_call_to_the_state_machi
     elect(&mut cores, ONE);
     cores.events.clear();
     let propose = |_| Input::Propose { commands: vec!["x".into()] };
-    hold(cores.inputs(ONE, (0..1000).map(propose).collect()));
+    hold(cores.inputs(ONE, (0..900).map(propose).collect()));
     hold(cores.settle());
     let batches = effects(&mut cores, ONE).into_iter().filter_map(|effect| match effect {
         Effect::Write(write) => Some(("write", write.entries.len())),
@@ -30,7 +30,7 @@ fn a_batch_causes_one_write_one_message_per_peer_and_one_call_to_the_state_machi
         _ => None,
     });
     let batches: Vec<_> = batches.filter(|(_, count)| *count > 0).collect();
-    assert_eq!(batches, [("write", 1000), ("send", 1000), ("send", 1000), ("apply", 1000)]);
+    assert_eq!(batches, [("write", 900), ("send", 900), ("send", 900), ("apply", 900)]);
 }
 
 #[test]

@@ -8,9 +8,10 @@ use std::{
 use clap::ArgMatches;
 use raft_actor::{
     shards::MAP_GROUP,
+    status::Cause,
     types::{GroupId, NodeId},
 };
-use raft_actor_client::{Cluster, Operator, changes::LeaderChanged, groups::count_of_groups};
+use raft_actor_client::{Cluster, HealthReport, Operator, changes::LeaderChanged, groups::count_of_groups};
 
 use crate::{Failure, flags::group, groups::change_each, status::print_json};
 
@@ -35,13 +36,15 @@ pub(crate) fn balance(
     json: bool,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
-    let Some(overview) = operator.groups()?.filter(|_| group(flags).is_none()) else {
+    let Some((overview, health)) = operator.groups_health()?.filter(|_| group(flags).is_none()) else {
         return Err(Failure::Refused(
             "a single Raft group has only one leader; use `leader move`".to_owned(),
         ));
     };
-    let groups =
-        overview.groups.iter().filter_map(|(id, group)| Some((*id, (group.leader?, candidates(group)))));
+    let groups = overview
+        .groups
+        .iter()
+        .filter_map(|(id, group)| Some((*id, (group.leader?, candidates(group, &health)))));
     let mut groups = BTreeMap::from_iter(groups);
     // The shard map has no load. If it counted, its leader could idle while another node leads two groups.
     groups.retain(|id, _| *id != MAP_GROUP || operator.shard_map().is_err());
@@ -57,10 +60,14 @@ pub(crate) fn balance(
 }
 
 /// Returns the voters that respond, have caught up, and have the highest priority among such voters.
-pub(crate) fn candidates(group: &Cluster) -> Vec<NodeId> {
+pub(crate) fn candidates(group: &Cluster, health: &HealthReport) -> Vec<NodeId> {
     let priority = |node: &NodeId| group.members.priorities.get(node).copied().unwrap_or(1);
     let responds = |node: &NodeId| group.nodes.get(node).is_some_and(|node| node.status.is_some());
     let mut voters = group.members.voters.clone();
+    // Only the report knows of a node that has the log, and still applies it.
+    for finding in health.problems.iter().filter(|it| it.name == Cause::CatchingUp.name()) {
+        voters.retain(|node| group.leader == Some(*node) || !finding.nodes.contains(node));
+    }
     voters.retain(|node| {
         responds(node) && group.problem(*node).is_none() && !group.members.witnesses.contains(node)
     });

@@ -113,6 +113,7 @@ pub(crate) fn progress(cluster: &Cluster, node: NodeId, with_numbers: bool) -> S
                 let percent = snapshot.bytes * 100 / snapshot.size_bytes.max(1);
                 format!("node {node} is catching up: it has received {percent} % of a snapshot")
             }
+            None if progress.lag == 0 => format!("node {node} is catching up: it applies its log"),
             None => format!("node {node} is catching up: it is {} entries behind", progress.lag),
         },
         _ => format!("node {node} is catching up"),

@@ -85,8 +85,9 @@ const ENTRY_HEADER_BYTES: usize = 8 + 8 + 1 + 4;
 const CHECKSUM: std::ops::Range<usize> = 8..12;
 
 /// The target size of a frame. Once a frame has this size, the rest of a batch goes into the next one. So the
-/// receiver can process the first frame while the second one is being sent.
-const FRAME_BYTES_TARGET: usize = 256 << 10;
+/// receiver can process the first frame while the second one is being sent, and hears from its leader
+/// within an election timeout on a slow link.
+const FRAME_BYTES_TARGET: usize = 32 << 10;
 
 /// Room for the headers of a frame, and of all entries in its last message.
 const HEADERS_BYTES_MAX: u64 = 4 << 20;

@@ -84,7 +84,7 @@ impl Watchdog {
             progress: ProgressFlag::default(),
             last_progress: Time(0),
             is_reported: false,
-            report_after: config.apply_timeout() / 2,
+            report_after: config.request_timeout / 2,
             timer: None,
             interval: config.heartbeat_interval,
             consensus,

@@ -19,6 +19,8 @@ pub(super) enum Handicap {
     State,
     /// Its build can't read a shard. It still serves the others.
     Shard,
+    /// It has much to apply before it can serve.
+    Backlog,
 }
 
 impl Handicap {
@@ -29,6 +31,8 @@ impl Handicap {
             Some(Handicap::Disk)
         } else if view.is_unready_leader() {
             Some(Handicap::State)
+        } else if view.leads_from_behind() {
+            Some(Handicap::Backlog)
         } else {
             (view.is_impaired() && view.is_heartbeat_due()).then_some(Handicap::Shard)
         }
@@ -40,6 +44,7 @@ impl Handicap {
 pub(super) struct Candidate {
     pub(super) node: NodeId,
     pub(super) has_log: bool,
+    /// Whether it makes progress, and could serve at once.
     pub(super) works: bool,
 }
 
@@ -65,6 +70,7 @@ pub(super) fn next_move(leader: Leader) -> Option<Action> {
         // The entries of this leader may be the only copy.
         Some(Handicap::State) => candidate.has_log,
         Some(Handicap::Shard) => candidate.works && leader.has_rested,
+        Some(Handicap::Backlog) => candidate.works && candidate.has_log && leader.has_rested,
         None => false,
     });
     match (candidate, leader.turn) {

@@ -71,7 +71,8 @@ impl Autopilot {
         let candidate = view.best_successor().map(|node| Candidate {
             node,
             has_log: view.follower(node).is_some_and(|it| it.match_index == view.last_log_id().index),
-            works: self.health.member(view, node).works,
+            works: self.health.member(view, node).works
+                && view.follower(node).is_some_and(|it| !it.is_behind),
         });
         next_move(Leader {
             handicap,

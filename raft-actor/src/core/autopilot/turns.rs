@@ -31,7 +31,7 @@ impl Autopilot {
         stand_ins.retain(|node| {
             is_healthy
                 && !silent.contains(node)
-                && view.follower(*node).is_some_and(|it| it.is_ready && it.is_close)
+                && view.follower(*node).is_some_and(|it| it.is_ready && it.is_close && !it.is_behind)
         });
         stand_ins.sort_by_key(|node| {
             Reverse((members.priority(*node), view.follower(*node).map(|it| it.match_index)))

@@ -29,6 +29,8 @@ mod reads;
 mod reconfiguration;
 #[path = "paper/replication.rs"]
 mod replication;
+#[path = "paper/snapshot_transfer.rs"]
+mod snapshot_transfer;
 #[path = "paper/snapshots.rs"]
 mod snapshots;
 #[path = "paper/transfer.rs"]
@@ -38,6 +40,8 @@ mod transfer;
 mod apply_failures;
 #[path = "additions/apply_stalls.rs"]
 mod apply_stalls;
+#[path = "additions/backlog.rs"]
+mod backlog;
 #[path = "additions/bootstrap.rs"]
 mod bootstrap;
 #[path = "additions/cache_eviction.rs"]

@@ -214,6 +214,8 @@ pub(super) struct ElectionClock {
     /// How many more election timeouts this node waits, so that nodes with a higher priority can start an
     /// election first. `None` while there is a leader.
     pub(super) timeouts_to_skip: Option<usize>,
+    /// Whether a leader has asked for the last election of this node.
+    pub(super) is_chosen: bool,
 }
 
 /// Limits how far messages can raise the term in the current time window.
@@ -244,8 +246,8 @@ pub(super) struct Disk {
 /// Otherwise, a slow state machine could fill the memory with waiting entries.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Applying {
-    /// For each [`Effect::Apply`](crate::core::Effect::Apply), the last index and the size in bytes.
-    pub(super) batches: VecDeque<(LogIndex, u64)>,
+    /// For each [`Effect::Apply`](crate::core::Effect::Apply), its last index, size in bytes and time.
+    pub(super) batches: VecDeque<(LogIndex, u64, Time)>,
     pub(super) bytes: u64,
     /// When the state machine has something to do, see [`Input::Deadline`](crate::core::Input::Deadline).
     pub(super) deadline: Option<ClusterTime>,
@@ -253,6 +255,10 @@ pub(super) struct Applying {
     pub(super) blocked_since: Option<Time>,
     /// The commit index when the state machine last resumed.
     pub(super) backlog_end: LogIndex,
+    /// The leader's commit index when this node last found a leader, or restored its snapshot.
+    pub(super) missed: LogIndex,
+    /// The longest of the recent hangs that have ended, and when the node forgets it.
+    pub(super) recent_hang: (Duration, Time),
     /// Whether the state machine pauses for the work on a large state, or catches up after that.
     pub(super) is_housekeeping: bool,
 }
@@ -397,6 +403,7 @@ impl Protocol {
                 deadline: now,
                 needs_tick: false,
                 timeouts_to_skip: None,
+                is_chosen: false,
             },
             term_window: TermWindow { since: now, first: hard_state.term },
             // The commit index is not part of the hard state (Raft Figure 2). See also `restart.rs`.
@@ -571,6 +578,8 @@ impl Protocol {
             election_in: leadership.is_none().then(|| self.elections.deadline.since(now)),
             disk_stalled_for: self.disk_stalled_for(now),
             apply_stalled_for: self.apply_stalled_for(now),
+            is_behind: Some(self.is_behind(now)),
+            read_confirmed_ago: self.read_confirmed_ago(now),
             snapshot_error: self.snapshots.failure.as_ref().and_then(|failure| failure.reason.clone()),
             is_log_full: self.is_log_full(),
             snapshot_lacks_space: self.snapshot_lacks_space(),

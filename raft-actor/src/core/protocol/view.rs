@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{progress::SnapshotTransfer, state::Protocol};
+use super::{progress::Progress, snapshot_transfer::SnapshotTransfer, state::Protocol};
 use crate::{
     config::Config,
     message::Readiness,
@@ -26,6 +26,8 @@ pub(crate) struct Follower {
     pub(crate) is_ready: bool,
     /// Whether it declines leadership, as it does while its log is full.
     pub(crate) is_blocked: bool,
+    /// Whether it has [much to apply](super::backlog).
+    pub(crate) is_behind: bool,
     /// Whether it lacks at most `promotion_lag_max` committed entries.
     pub(crate) is_close: bool,
     /// Whether it is connected, is not fenced, and has caught up after its last snapshot.
@@ -62,10 +64,13 @@ impl Protocol {
         self.leadership().filter(|_| self.accepts_proposals().is_ok()).map(|it| now.since(it.elected_at))
     }
 
+    pub(super) fn is_close(&self, peer: &Progress) -> bool {
+        self.commit_index.0.saturating_sub(peer.match_index().0) <= self.config.promotion_lag_max
+    }
+
     pub(crate) fn follower(&self, node: NodeId) -> Option<Follower> {
         let peer = self.peer(node)?;
-        let is_close =
-            self.commit_index.0.saturating_sub(peer.match_index().0) <= self.config.promotion_lag_max;
+        let is_close = self.is_close(peer);
         // Under load, a distant peer always lacks some entries, so its retention never ends.
         let is_rebuilding =
             peer.snapshot.is_some() || (peer.retention.is_some_and(|it| it.lasts(self.now)) && !is_close);
@@ -78,6 +83,7 @@ impl Protocol {
             only_empty: peer.only_empty,
             is_ready: self.is_ready(peer),
             is_blocked: peer.readiness.needs_snapshot == Some(Readiness::BLOCKED),
+            is_behind: peer.is_behind,
             is_close,
             is_intact: !(is_rebuilding || peer.is_disconnected || peer.is_fenced),
             is_ahead: self.is_overtaken_by(peer),

@@ -14,7 +14,7 @@ use tokio::{
 
 use super::process::Process;
 
-/// How long a linearizable read may take.
+/// How long the leader may take to confirm a linearizable read.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long all callers share one result.
 const SHARED_FOR: Duration = Duration::from_millis(500);
@@ -79,8 +79,13 @@ async fn read_all(process: &Process) -> Result<(), String> {
     }
     nodes.retain(|(node, _)| !ignored.contains(&node.group()));
     let reads = nodes.iter().map(async |(node, _)| {
+        let began = Instant::now();
         let read = match timeout(READ_TIMEOUT, node.catch_up()).await {
             Ok(read) => read.map_err(|error| error.to_string()),
+            // A slow command delays the reads on all nodes, so a load balancer would have none left.
+            Err(_) if node.status().await.read_confirmed_ago.is_some_and(|it| it <= began.elapsed()) => {
+                Ok(())
+            }
             Err(_) => Err(format!("a read has no answer after {READ_TIMEOUT:?}")),
         };
         read.map_err(|reason| with_group(process, node.group(), reason))

@@ -122,9 +122,9 @@ fn mark_lost(operator: &Operator, seen: &Overview, node: NodeId, layout: &mut La
 
 fn layout(overview: &Overview, health: &HealthReport, map: &ShardMap) -> Layout {
     let mut layout: Layout = Layout::default();
-    layout.groups.insert(MAP_GROUP, group(overview.groups.get(&MAP_GROUP), &BTreeSet::new()));
+    layout.groups.insert(MAP_GROUP, group(overview.groups.get(&MAP_GROUP), &BTreeSet::new(), health));
     for (id, listed) in &map.groups {
-        let mut group: Group = group(overview.groups.get(id), &listed.members);
+        let mut group: Group = group(overview.groups.get(id), &listed.members, health);
         group.map_lags = group.members() != listed.members;
         group.is_leaving = listed.state == GroupState::Leaving;
         group.shards = map.shards.iter().filter(|it| it.moving_to.unwrap_or(it.group) == *id).count();
@@ -158,7 +158,7 @@ fn layout(overview: &Overview, health: &HealthReport, map: &ShardMap) -> Layout 
 }
 
 /// `listed` are the members according to the shard map.
-fn group(cluster: Option<&Cluster>, listed: &BTreeSet<NodeId>) -> Group {
+fn group(cluster: Option<&Cluster>, listed: &BTreeSet<NodeId>, health: &HealthReport) -> Group {
     let Some(cluster) = cluster.filter(|cluster| can_commit(cluster)) else {
         // Without a leader, the nodes that respond can have an outdated member list.
         let known = cluster.iter().flat_map(|it| it.members.addresses.keys());
@@ -183,7 +183,7 @@ fn group(cluster: Option<&Cluster>, listed: &BTreeSet<NodeId>) -> Group {
         voters: cluster.members.voters.iter().copied().collect(),
         replicas,
         priorities: cluster.members.priorities.clone(),
-        leadership: cluster.leader.map(|leader| (leader, leader::candidates(cluster))),
+        leadership: cluster.leader.map(|leader| (leader, leader::candidates(cluster, health))),
         obstacle: (!is_settled(cluster)).then(|| "a membership change is in progress".to_owned()),
         ..Group::default()
     }

@@ -193,8 +193,8 @@ fn state(cluster: &Cluster, node: NodeId, status: Option<&NodeStatus>, problem: 
                 let percent = snapshot.bytes * 100 / snapshot.size_bytes.max(1);
                 format!("receives a snapshot, {percent} %")
             }
-            Some((None, lag)) => format!("{} behind", entries(lag)),
-            None => "is catching up".to_owned(),
+            Some((None, lag @ 1..)) => format!("{} behind", entries(lag)),
+            _ => "is catching up".to_owned(),
         },
         (Some(Cause::Silent), _) if cluster.leader.is_some() && cluster.members.learners.contains(&node) => {
             "has no vote, and is silent".to_owned()

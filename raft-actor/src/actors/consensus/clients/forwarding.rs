@@ -13,14 +13,14 @@ use crate::{
     actors::messages::{ChangeResult, ReceivedWrite, ToReplicator, Waiter},
     error::WriteError,
     membership::ChangeError,
-    message::{ForwardMembershipChangeReply, ForwardWrites, ForwardWritesReply, Message},
+    message::{ForwardMembershipChangeReply, ForwardWrites, ForwardWritesReply, Message, PART_BYTES},
     runtime::{Permits, mailbox::Addr},
     state_machine::MachineType,
     types::{NodeId, Term, Time},
 };
 
 /// The maximum total size of the commands in one message to the leader. A larger command is sent alone.
-const MESSAGE_BYTES_MAX: usize = 1 << 20;
+const MESSAGE_BYTES_MAX: usize = PART_BYTES as usize;
 
 /// If this many messages are queued for the leader, new writes wait here instead of being forwarded.
 const QUEUE_MAX: usize = 256;

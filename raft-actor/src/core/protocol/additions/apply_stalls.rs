@@ -5,12 +5,17 @@
 //!
 //! A follower declines leadership after half of the time after which a leader gives it up. So if one command
 //! is slow on every node, the leader finds no successor, and stays. That does not hold if it
-//! [applies first](super::leader_first), because the followers have not begun the command.
+//! [applies first](super::leader_first), because the followers have not begun the command. But each
+//! node applies that command in the end, and so learns how long a command can take. A leader then waits twice
+//! as long. Otherwise, a leader task that writes such a command would move the leadership without end.
 
 use std::time::Duration;
 
 use super::state::Protocol;
 use crate::types::{LogIndex, Time};
+
+/// How long a hang that has ended makes a leader wait longer.
+const HANG_MEMORY: Duration = Duration::from_secs(600);
 
 impl Protocol {
     pub(crate) fn election_timeout_min(&self) -> Duration {
@@ -18,13 +23,27 @@ impl Protocol {
     }
 
     /// Returns how long the state machine has been hanging, or `None` if it works. It hangs if it has work,
-    /// and makes no progress for three quarters of `request_timeout`.
+    /// and makes no progress for `request_timeout`.
     pub(crate) fn apply_stalled_for(&self, now: Time) -> Option<Duration> {
         let silence = now.since(self.applying.blocked_since?);
-        (silence >= self.config.apply_timeout()).then_some(silence)
+        (silence >= self.config.request_timeout).then_some(silence)
+    }
+
+    /// Returns whether the state machine hangs, but has recently recovered from a similar hang.
+    pub(super) fn awaits_slow_command(&self) -> bool {
+        self.apply_stalled_for(self.now).is_some_and(|it| it / 2 < self.recent_hang())
+            && self.has_usable_state()
+    }
+
+    fn recent_hang(&self) -> Duration {
+        let (length, until) = self.applying.recent_hang;
+        if self.now < until { length } else { Duration::ZERO }
     }
 
     pub(super) fn apply_resumed(&mut self) {
+        if let Some(length) = self.apply_stalled_for(self.now) {
+            self.applying.recent_hang = (length.max(self.recent_hang()), self.now.after(HANG_MEMORY));
+        }
         self.applying.blocked_since = None;
         self.applying.backlog_end = self.applicable_index();
     }

@@ -117,9 +117,11 @@ impl Protocol {
         entry.index <= self.applied_anywhere()
     }
 
-    /// Returns whether this node leads, and a failure or a slow command keeps it from applying its log.
+    /// Returns whether this node leads, and a failure, a hang or a backlog keeps it from applying its log.
     pub(super) fn is_leader_waiting(&self) -> bool {
-        let is_busy = self.failures.is_rebuilding || self.applying.blocked_since.is_some();
+        let is_busy = self.failures.is_rebuilding
+            || self.apply_stalled_for(self.now).is_some()
+            || self.is_behind(self.now);
         self.leadership().is_some() && (is_busy || self.halt().is_some() || self.open_failure().is_some())
     }
 

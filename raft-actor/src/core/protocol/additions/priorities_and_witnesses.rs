@@ -47,7 +47,8 @@ impl Protocol {
     /// Called after an election timeout without a leader. Returns whether this node lets a node with a higher
     /// priority start an election first. If so, this node waits for another `election_timeout_max`.
     pub(super) fn skips_timeout(&mut self) -> bool {
-        let to_skip = self.elections.timeouts_to_skip.unwrap_or_else(|| self.higher_priorities());
+        // A node that has caught up in the meantime waits less.
+        let to_skip = self.elections.timeouts_to_skip.unwrap_or(usize::MAX).min(self.higher_priorities());
         self.elections.timeouts_to_skip = Some(to_skip.saturating_sub(1));
         if to_skip > 0 {
             self.elections.deadline = self.now.after(self.config.election_timeout_max);
@@ -67,7 +68,7 @@ impl Protocol {
         let higher = others.map(rank).filter(|other| *other > rank(self.id)).collect::<BTreeSet<_>>().len();
         // The others don't know that this state machine is busy or this log is full, so they may skip a
         // timeout for this node.
-        let is_busy = self.apply_stalled_for(self.now).is_some() || self.applying.is_housekeeping;
+        let is_busy = self.declines_leadership() || self.applying.is_housekeeping || self.is_behind(self.now);
         if is_busy || self.is_log_full() { higher + 2 } else { higher }
     }
 }
@@ -81,7 +82,8 @@ impl Protocol {
 
     /// Returns whether this leader is a witness or cannot apply the log, and has nothing left to do.
     pub(crate) fn is_unready_leader(&self) -> bool {
-        !self.can_serve() && self.is_term_start_committed() && !self.awaits_reports()
+        let gives_up = !self.can_serve() && !self.awaits_slow_command();
+        gives_up && self.is_term_start_committed() && !self.awaits_reports()
     }
 
     /// Returns the snapshot to send to a peer, or `None` if this leader has none that the peer can use.

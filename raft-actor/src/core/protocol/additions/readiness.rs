@@ -19,9 +19,7 @@
 use std::time::Duration;
 
 use super::{
-    membership_checks::Amendment,
-    progress::{Progress, SnapshotTransfer},
-    state::Protocol,
+    membership_checks::Amendment, progress::Progress, snapshot_transfer::SnapshotTransfer, state::Protocol,
 };
 use crate::{
     entry::SnapshotMeta,
@@ -72,10 +70,11 @@ impl Protocol {
 
     /// Returns whether this node can answer clients when it leads. If not, it should not lead for long.
     pub(super) fn can_serve(&self) -> bool {
-        !self.is_witness()
-            && self.needed_snapshot().is_none()
-            && self.is_new_enough()
-            && self.apply_stalled_for(self.now).is_none()
+        self.has_usable_state() && self.apply_stalled_for(self.now).is_none()
+    }
+
+    pub(super) fn has_usable_state(&self) -> bool {
+        !self.is_witness() && self.needed_snapshot().is_none() && self.is_new_enough()
     }
 
     /// Returns the index of the last entry that the state machine can apply. Later entries can contain
@@ -102,7 +101,11 @@ impl Protocol {
         if is_busy || self.is_impaired || self.is_log_full() {
             return Readiness { version, needs_snapshot: Some(Readiness::BLOCKED) };
         }
-        Readiness { version, needs_snapshot: self.needed_snapshot().filter(|_| self.is_new_enough()) }
+        let needed = self.needed_snapshot().filter(|_| self.is_new_enough());
+        Readiness {
+            version,
+            needs_snapshot: needed.or(self.is_behind(self.now).then_some(Readiness::BEHIND)),
+        }
     }
 
     /// If this node leads, and all members that apply commands can apply a newer version, puts that version

@@ -64,6 +64,7 @@ impl Protocol {
         self.set_hard_state(term, Some(self.id));
         // The node's own vote counts when it is on disk, like any other vote.
         self.role = RoleState::Candidate { votes: Votes::new() };
+        self.elections.is_chosen = leadership_transfer;
         self.request_votes(term, false, leadership_transfer);
     }
 
@@ -223,6 +224,7 @@ impl Protocol {
             change: None,
         }));
         self.elections.timeouts_to_skip = None;
+        self.applying.missed = self.applying.missed.min(first.previous());
         self.identity.knows_its_log = true;
         self.set_leader(Some(self.id));
         // Raft §5.4.2, §8: when an entry of the new term is committed, all entries of earlier terms are
@@ -260,6 +262,9 @@ impl Protocol {
     /// Called for each message from the leader of this term. A candidate becomes a follower again (Raft
     /// §5.2).
     pub(super) fn follow(&mut self, leader: NodeId) {
+        if self.leader.is_none() || !self.has_live_leader() {
+            self.expect_backlog();
+        }
         self.become_follower(self.term(), Some(leader));
         self.leader_contact = Some(self.now);
         self.elections.timeouts_to_skip = None;

@@ -7,10 +7,9 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use super::{catch_up_retention::Retention, failure_reports::Report};
+use super::{catch_up_retention::Retention, failure_reports::Report, snapshot_transfer::SnapshotTransfer};
 use crate::{
     config::Config,
-    entry::SnapshotMeta,
     message::{AppendEntries, Readiness},
     status::{PeerState, PeerStatus},
     types::{LogIndex, Time},
@@ -28,18 +27,6 @@ const CATCH_UP_ANSWER: Duration = Duration::from_millis(20);
 
 /// While a peer catches up, the size limit of its messages is `append_bytes_max` divided by this number.
 const CATCH_UP_SHARE: u64 = 4;
-
-/// The maximum number of snapshot chunks in flight to one peer.
-const CHUNKS_INFLIGHT_MAX: u64 = 4;
-
-/// The same, if the chunks are so small that a transfer needs more of them to reach its configured rate.
-const SMALL_CHUNKS_INFLIGHT_MAX: u64 = 64;
-
-/// With a rate limit, a transfer sends at least this many chunks per second, so that it has no bursts.
-const CHUNKS_PER_SECOND_MIN: u64 = 10;
-
-/// The longest time without progress before the leader asks the peer how much of a snapshot it has.
-const SNAPSHOT_RETRY_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Progress {
@@ -73,6 +60,8 @@ pub(super) struct Progress {
     pub(super) is_fenced: bool,
     /// The latest report of the peer about its state machine.
     pub(super) readiness: Readiness,
+    /// Whether that report has said that the peer is [behind](super::backlog).
+    pub(super) is_behind: bool,
     /// The latest report about failed commands on the current connection.
     pub(super) report: Option<Box<Report>>,
     /// When the leader last received a reply from the peer in this term.
@@ -144,8 +133,7 @@ impl Progress {
     pub(super) fn responded(&mut self, now: Time, timeout: Duration) {
         let was_unresponsive = self.last_reply.is_none_or(|reply| now.since(reply) >= timeout);
         if let Some(snapshot) = self.snapshot.as_mut().filter(|_| was_unresponsive) {
-            snapshot.is_asking = true;
-            snapshot.retry_at = Time(0);
+            snapshot.ask_now();
         }
         (self.last_reply, self.only_empty) = (Some(now), None);
         self.is_disconnected = false;
@@ -273,8 +261,7 @@ impl Progress {
         self.report = None;
         self.is_disconnected = true;
         if let (PeerState::Snapshot, Some(snapshot)) = (self.state, &mut self.snapshot) {
-            snapshot.is_asking = true;
-            return;
+            return snapshot.disconnected();
         }
         let next = match self.state {
             PeerState::Probe | PeerState::Snapshot => self.next_index,
@@ -336,108 +323,11 @@ impl Progress {
                 PeerState::Snapshot => 0,
             },
             fenced: self.is_fenced,
+            is_behind: self.is_behind,
             version: self.readiness.version,
             lag: last.0.saturating_sub(self.match_index.0),
             last_contact: self.last_reply.map(|reply| now.since(reply)),
-            snapshot: self.snapshot.as_ref().map(|it| (it.acknowledged, it.snapshot.size_bytes)),
+            snapshot: self.snapshot.as_ref().map(|it| (it.stored_bytes(), it.snapshot.size_bytes)),
         }
-    }
-}
-
-/// The transfer of a snapshot to a peer, in chunks.
-///
-/// The leader first sends an empty chunk, to ask the peer how much it already has, and continues from there.
-/// So a transfer resumes after a broken connection, a lost chunk or a restart.
-#[derive(Clone, Debug)]
-pub(super) struct SnapshotTransfer {
-    pub(super) snapshot: SnapshotMeta,
-    /// How many bytes the peer has stored.
-    acknowledged: u64,
-    /// How many bytes were sent.
-    sent: u64,
-    /// Whether the peer must report how much it has before the leader sends more.
-    is_asking: bool,
-    /// If there is no progress by `retry_at`, the leader asks again. It then waits for `retry_after`.
-    retry_at: Time,
-    retry_after: Duration,
-    /// When the rate limit allows the next chunk.
-    send_at: Time,
-}
-
-impl SnapshotTransfer {
-    pub(super) fn new(snapshot: SnapshotMeta, retry_after: Duration) -> SnapshotTransfer {
-        let (acknowledged, sent, is_asking, retry_at) = (0, 0, true, Time(0));
-        SnapshotTransfer { snapshot, acknowledged, sent, is_asking, retry_at, retry_after, send_at: Time(0) }
-    }
-
-    pub(super) fn stored_bytes(&self) -> u64 {
-        self.acknowledged
-    }
-
-    pub(super) fn missing_bytes(&self) -> u64 {
-        self.snapshot.size_bytes - self.acknowledged
-    }
-
-    /// Returns whether the transfer uses bandwidth.
-    pub(super) fn is_sending(&self) -> bool {
-        !self.is_asking && self.sent < self.snapshot.size_bytes
-    }
-
-    /// Like `is_sending`, but until the data has arrived. A small snapshot is sent within one step.
-    pub(super) fn is_under_way(&self) -> bool {
-        !self.is_asking && self.missing_bytes() > 0
-    }
-
-    /// Returns whether no data was sent yet and `latest` covers more. Then the leader sends `latest` instead.
-    pub(super) fn is_superseded_by(&self, latest: &SnapshotMeta) -> bool {
-        self.sent == 0 && self.snapshot.last < latest.last
-    }
-
-    /// Records that the peer has stored the snapshot up to `next_offset`.
-    pub(super) fn acknowledge(&mut self, next_offset: u64, now: Time, retry_after: Duration) {
-        let next_offset = next_offset.min(self.snapshot.size_bytes);
-        if self.is_asking {
-            // The offset can be lower than before if the peer has restarted.
-            (self.acknowledged, self.sent, self.is_asking) = (next_offset, next_offset, false);
-            self.send_at = self.send_at.max(now);
-        } else if next_offset <= self.acknowledged {
-            return;
-        }
-        self.acknowledged = next_offset;
-        self.sent = self.sent.max(next_offset);
-        self.retry_after = retry_after;
-        self.retry_at = now.after(retry_after);
-    }
-
-    /// Returns the offset and the size of each chunk to send now. `rate` is in bytes per second, and 0 means
-    /// no limit. The limit applies here, because a chunk that waited in a later queue would count as lost.
-    pub(super) fn next_chunks(&mut self, now: Time, config: &Config, rate: u64) -> Vec<(u64, u64)> {
-        if now >= self.retry_at {
-            self.is_asking = true;
-            self.retry_at = now.after(self.retry_after);
-            // Wait longer each time, so that repeated questions do not fill a slow connection.
-            self.retry_after = (self.retry_after * 2).min(SNAPSHOT_RETRY_MAX);
-            return vec![(self.acknowledged, 0)];
-        }
-        let mut chunks = Vec::new();
-        let (chunk_bytes, paced_bytes) = (config.snapshot_chunk_bytes, rate.div_ceil(CHUNKS_PER_SECOND_MIN));
-        let window = paced_bytes.clamp(
-            chunk_bytes.saturating_mul(CHUNKS_INFLIGHT_MAX),
-            chunk_bytes.saturating_mul(SMALL_CHUNKS_INFLIGHT_MAX),
-        );
-        let end = self.acknowledged.saturating_add(window);
-        while self.is_sending() && self.sent < end && self.send_at <= now {
-            let mut bytes = chunk_bytes.min(self.snapshot.size_bytes - self.sent);
-            if rate > 0 {
-                bytes = bytes.min(paced_bytes);
-                // The core may step only at heartbeats, so the transfer makes up for a delay of that size.
-                let forfeited = now.since(self.send_at).saturating_sub(config.election_timeout_min / 2);
-                let duration = Duration::from_secs_f64(bytes as f64 / rate as f64);
-                self.send_at = self.send_at.after(forfeited + duration);
-            }
-            chunks.push((self.sent, bytes));
-            self.sent += bytes;
-        }
-        chunks
     }
 }

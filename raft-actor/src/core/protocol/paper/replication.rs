@@ -11,7 +11,7 @@ use super::{
 use crate::{
     core::{Effect, LogReader},
     entry::{Entries, Entry, Payload},
-    message::{AppendEntries, AppendEntriesReply, AppendOutcome, Message},
+    message::{AppendEntries, AppendEntriesReply, AppendOutcome, Message, PART_BYTES, Readiness},
     types::{ClusterTime, LogId, LogIndex, NodeId, Role, SenderIdentity},
 };
 
@@ -169,7 +169,24 @@ impl Protocol {
             match_index: if peer.is_disputed { peer.match_index() } else { LogIndex(0) },
         };
         peer.sent(&append, self.now);
+        if append.entries.size_bytes() > PART_BYTES {
+            return self.send_in_parts(to, &append);
+        }
         self.send(to, Message::AppendEntries(append));
+    }
+
+    fn send_in_parts(&mut self, to: NodeId, whole: &AppendEntries) {
+        let (mut start, mut bytes, mut prev_log_id) = (0, 0, whole.prev_log_id);
+        for (position, entry) in whole.entries.iter().enumerate() {
+            bytes += entry.size_bytes();
+            if whole.entries.get(position + 1).is_none_or(|next| bytes + next.size_bytes() > PART_BYTES) {
+                let entries = whole.entries.slice(start, position + 1);
+                let leader_commit = self.commit_for(entry.id.index);
+                let part = AppendEntries { prev_log_id, entries, leader_commit, ..*whole };
+                self.send(to, Message::AppendEntries(part));
+                (start, bytes, prev_log_id) = (position + 1, 0, entry.id);
+            }
+        }
     }
 
     /// Handles a reply of a follower: advances its progress after a success, and goes back after a conflict.
@@ -190,6 +207,7 @@ impl Protocol {
         }
         peer.responded(*now, config.election_timeout_max);
         peer.readiness = reply.readiness;
+        peer.is_behind = peer.readiness.needs_snapshot.take_if(|it| *it == Readiness::BEHIND).is_some();
         if reply.fenced && !peer.is_fenced {
             effects.push(Effect::PeerFenced { peer: from });
             let action = format!("completes the log of node {from}, because it has lost entries");
@@ -284,6 +302,7 @@ impl Protocol {
             return;
         }
         self.follow(from);
+        self.applying.missed = self.applying.missed.min(request.leader_commit);
         if self.lacks_acknowledged(&request) {
             self.handle_lost_entries(from, request.match_index);
             return;

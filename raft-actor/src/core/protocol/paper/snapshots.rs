@@ -4,8 +4,9 @@
 use std::time::Duration;
 
 use super::{
-    progress::{Progress, SnapshotTransfer},
-    state::{Protocol, ReceivedSnapshot, SnapshotFailure, Snapshots},
+    progress::Progress,
+    snapshot_transfer::SnapshotTransfer,
+    state::{Protocol, ReceivedSnapshot, RoleState, SnapshotFailure, Snapshots},
 };
 use crate::{
     config::Config,
@@ -281,17 +282,16 @@ impl Protocol {
     }
 
     pub(super) fn handle_install_reply(&mut self, from: NodeId, reply: InstallSnapshotReply) {
-        let (now, timeout) = (self.now, self.config.election_timeout_max);
-        let Some(leadership) = self.leadership_mut() else { return };
+        let Protocol { role: RoleState::Leader(leadership), config, now, .. } = self else { return };
         let Some(peer) = leadership.peers.get_mut(&from).filter(|peer| peer.has_answered()) else { return };
-        peer.responded(now, timeout);
+        peer.responded(*now, config.election_timeout_max);
         let transfer = peer.snapshot.as_mut().filter(|transfer| transfer.snapshot.id == reply.snapshot_id);
         let Some(transfer) = transfer else { return };
         if reply.installed {
             let last = transfer.snapshot.last.index;
             peer.snapshot_installed(last);
         } else {
-            transfer.acknowledge(reply.next_offset, now, timeout);
+            transfer.acknowledge(reply.next_offset, *now, config);
         }
     }
 }
@@ -398,6 +398,9 @@ impl Protocol {
         let last = snapshot.last;
         self.snapshots.failures = 0;
         self.has_lost_state = false;
+        if self.role() != Role::Leader {
+            self.expect_backlog();
+        }
         self.state_replaced(&snapshot);
         self.snapshot_attempted(last.index);
         self.keep_latest(snapshot.clone());

@@ -59,8 +59,8 @@ impl Protocol {
             || (self.disk_is_behind_quorum() && peer.has_failed())
     }
 
-    /// Returns the best of the voters that could lead and have answered recently: a connected one with the
-    /// longest matching log, and among equals the one with the highest priority.
+    /// Returns the best of the voters that could lead and have answered recently: a connected one that can
+    /// serve at once, with the longest matching log, and among equals the one with the highest priority.
     pub(crate) fn best_successor(&self) -> Option<NodeId> {
         let membership = self.membership();
         let peers = self.leadership().into_iter().flat_map(|leadership| &leadership.peers);
@@ -74,7 +74,14 @@ impl Protocol {
         // result. With several groups, the choice depends on the group.
         let order = |node: NodeId| self.group.map_or(node.0, |_| self.turn_of(node, self.id).0.into());
         let best = able.max_by_key(|(node, peer)| {
-            (!peer.is_disconnected, peer.match_index(), membership.priority(**node), Reverse(order(**node)))
+            let serves = !peer.is_behind && self.is_close(peer);
+            (
+                !peer.is_disconnected,
+                serves,
+                peer.match_index(),
+                membership.priority(**node),
+                Reverse(order(**node)),
+            )
         });
         best.map(|(node, _)| *node)
     }
