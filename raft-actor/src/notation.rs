@@ -78,8 +78,9 @@ pub fn show_mail(from: NodeId, to: NodeId, message: &Message) -> String {
             let version = if version > 1 { format!(" version={version}") } else { String::new() };
             let needs = match needs_snapshot {
                 Some(Readiness::BLOCKED) => " blocked".to_owned(),
+                // Almost every first reply has this mark, and no rule of Raft depends on it.
+                Some(Readiness::BEHIND) | None => String::new(),
                 Some(index) => format!(" needs={index}"),
-                None => String::new(),
             };
             format!("AppendEntriesReply {outcome}{version}{needs}{}", show_round(reply.round))
         }
