@@ -5,16 +5,18 @@ declare -A releases=(
     [0.1.2]=5a2a2d022a65340201613877d249fc09263c299b
     [0.1.3]=0def10151cd8d597a4bdaffa8338e5c9e677ff83
     [0.1.4]=db0944d836ada54535f96557e48716dc6245129b
+    [0.1.5]=7bcd597bbad5af840925461377eaadb05803803c
 )
 # Every full run upgrades from the baseline. Only the step `older_releases` builds the others.
-baseline=0.1.4
-older_releases=(0.1.1 0.1.2 0.1.3)
+baseline=0.1.5
+older_releases=(0.1.1 0.1.2 0.1.3 0.1.4)
 # The programs of each release that the upgrade tests run. `counter` is the README's `Service`.
 declare -A released_programs=([0.1.1]="example-app raftctl" [0.1.2]="example-app raftctl counter"
-    [0.1.3]="example-app raftctl programs" [0.1.4]="example-app raftctl programs")
+    [0.1.3]="example-app raftctl programs" [0.1.4]="example-app raftctl programs"
+    [0.1.5]="example-app raftctl programs")
 libraries=(raft-actor raft-actor-testkit raft-storage-file raft-net-http raft-actor-client raft-actor-admin
     raftctl raft-actor-protocol raft-service)
-declare -A released_library_count=([0.1.1]=7 [0.1.2]=9 [0.1.3]=9 [0.1.4]=9)
+declare -A released_library_count=([0.1.1]=7 [0.1.2]=9 [0.1.3]=9 [0.1.4]=9 [0.1.5]=9)
 # The cached programs and APIs of the releases. The format of rustdoc's JSON depends on the toolchain.
 # Older checkouts share the cache, so a new layout needs a new name.
 released=$cache/releases-v2-rust-$(rustc --version | cut -d' ' -f2)

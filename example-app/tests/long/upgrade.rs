@@ -36,7 +36,8 @@ enum Release {
 const V0_1_1: Release = Release::Old("0.1.1");
 const V0_1_2: Release = Release::Old("0.1.2");
 const V0_1_3: Release = Release::Old("0.1.3");
-const BASELINE: Release = Release::Old("0.1.4");
+const V0_1_4: Release = Release::Old("0.1.4");
+const BASELINE: Release = Release::Old("0.1.5");
 
 impl Release {
     /// Returns the version that the nodes of this release report.
@@ -466,7 +467,11 @@ fn lost_disks_heal_during_a_sharded_rolling_upgrade() {
 #[test]
 #[ignore = "needs earlier releases; run `.ci/run slow_tests`"]
 fn a_key_protects_its_write_throughout_a_rolling_upgrade() {
-    let mut upgrade = Upgrade::start(BASELINE, Application::Counter);
+    upgrade_with_keys(BASELINE);
+}
+
+fn upgrade_with_keys(old: Release) {
+    let mut upgrade = Upgrade::start(old, Application::Counter);
     upgrade.cluster.flags.push("--idempotency-key-lifetime=1h".to_owned());
     upgrade.cluster.restart();
     for upgraded in 0..=3 {
@@ -478,7 +483,7 @@ fn a_key_protects_its_write_throughout_a_rolling_upgrade() {
             assert!(upgrade.cluster.signal(3, "TERM").success());
             let key = [("idempotency-key", "3".to_owned())];
             assert_eq!(upgrade.post(1, "/raft/v1/write", &key, &json!(1)), 3);
-            upgrade.start_node(3, BASELINE);
+            upgrade.start_node(3, old);
         }
         // Each round repeats the earlier keys, and adds one.
         for (sum, node) in (1..=upgraded + 1).flat_map(|sum| [1, 2, 3].map(|node| (sum, node))) {

@@ -11,8 +11,8 @@ use raft_storage_file::{
 use serde_json::{Value, json};
 
 use super::{
-    Application, Release, TIMEOUT, Upgrade, V0_1_1, V0_1_2, V0_1_3, await_health, lose_disk,
-    upgrade_the_service, upgrade_the_shards, upgrade_the_store, upgrade_the_store_with,
+    Application, Release, TIMEOUT, Upgrade, V0_1_1, V0_1_2, V0_1_3, V0_1_4, await_health, lose_disk,
+    upgrade_the_service, upgrade_the_shards, upgrade_the_store, upgrade_the_store_with, upgrade_with_keys,
 };
 use crate::{
     harness::{Cluster, wait_until},
@@ -286,4 +286,35 @@ fn a_sharded_rolling_upgrade_from_0_1_3_loses_no_write_and_applies_none_twice() 
 fn lost_disks_heal_during_a_rolling_upgrade_from_0_1_3() {
     upgrade_the_store_with(V0_1_3, Upgrade::run_with_lost_disks);
     upgrade_the_shards(&mut Upgrade::start(V0_1_3, Application::ShardedStore), Upgrade::run_with_lost_disks);
+}
+
+#[test]
+#[ignore = "needs earlier releases; run `.ci/run older_releases`"]
+fn a_rolling_upgrade_of_a_service_from_0_1_4_loses_no_write_and_applies_none_twice() {
+    upgrade_the_service(V0_1_4);
+}
+
+#[test]
+#[ignore = "needs earlier releases; run `.ci/run older_releases`"]
+fn a_rolling_upgrade_from_0_1_4_loses_no_write_and_applies_none_twice() {
+    upgrade_the_store(V0_1_4);
+}
+
+#[test]
+#[ignore = "needs earlier releases; run `.ci/run older_releases`"]
+fn a_sharded_rolling_upgrade_from_0_1_4_loses_no_write_and_applies_none_twice() {
+    upgrade_the_shards(&mut Upgrade::start(V0_1_4, Application::ShardedStore), Upgrade::run);
+}
+
+#[test]
+#[ignore = "needs earlier releases; run `.ci/run older_releases`"]
+fn lost_disks_heal_during_a_rolling_upgrade_from_0_1_4() {
+    upgrade_the_store_with(V0_1_4, Upgrade::run_with_lost_disks);
+    upgrade_the_shards(&mut Upgrade::start(V0_1_4, Application::ShardedStore), Upgrade::run_with_lost_disks);
+}
+
+#[test]
+#[ignore = "needs earlier releases; run `.ci/run older_releases`"]
+fn a_key_protects_its_write_throughout_a_rolling_upgrade_from_0_1_4() {
+    upgrade_with_keys(V0_1_4);
 }
