@@ -3,7 +3,8 @@
 use std::{fs, time::Duration};
 
 use raft_actor::{
-    ClusterId, NodeId, Term, backup::BackupReader, entry::LogWrite, storage::LogStorage, types::HardState,
+    ClusterId, NodeId, Role, Status, Term, backup::BackupReader, entry::LogWrite, status::Health,
+    storage::LogStorage, types::HardState,
 };
 use raft_storage_file::{FileLog, Identity};
 
@@ -87,6 +88,18 @@ fn a_stored_size_still_counts() {
     wait_until(Duration::from_secs(60), "the missing voters", || {
         crate::placement::through(&cluster.address(1), "status").is_ok_and(|it| it.contains("1 of 3 voters"))
     });
+}
+
+#[test]
+fn a_stored_loan_of_data_groups_reaches_health() {
+    let files = fixture("sixth-lent-data");
+    let snapshot = BackupReader::new(below(&files, "/snapshots/").last().unwrap().1).unwrap();
+    let mut leader = Status::default();
+    (leader.id, leader.role) = (NodeId(3), Role::Leader);
+    leader.membership = (*snapshot.header().snapshot.membership).clone();
+    let group = Health::of(&[(leader.id, leader.into())].into()).groups.into_values().next().unwrap();
+    assert_eq!(group.lent_data, [(NodeId(1), NodeId(4))].into());
+    assert_eq!(group.stand_ins, [(NodeId(1), NodeId(4))].into());
 }
 
 #[test]

@@ -19,7 +19,7 @@ use std::{collections::BTreeMap, fs, path::Path};
 use crc_fast::CrcAlgorithm;
 use tempfile::TempDir;
 
-const CHECKSUMS: [(&str, u32); 24] = [
+const CHECKSUMS: [(&str, u32); 28] = [
     ("fifth-plain", 0xb2b9_147d),
     ("fifth-shards", 0x0f8b_f72f),
     ("fifth-size", 0x1b0e_e419),
@@ -38,6 +38,10 @@ const CHECKSUMS: [(&str, u32); 24] = [
     ("second-store", 0xb829_83e3),
     ("service", 0x624a_c593),
     ("sixth-handover", 0x6e3c_79ca),
+    ("sixth-lent-data", 0x5396_2df2),
+    ("sixth-plain", 0x699f_73ae),
+    ("sixth-shards", 0x7e77_43c1),
+    ("sixth-tables", 0xb779_fcbb),
     ("third-continued-store", 0x90bb_941d),
     ("third-later-versions", 0x3463_0166),
     ("third-restored-shards", 0xea9c_854f),

@@ -1,5 +1,6 @@
 //! The formats of release 0.1.4: idempotency keys, skipped commands, named outboxes, exports, and the
-//! capacities and page checksums of the store.
+//! capacities and page checksums of the store. Release 0.1.5 has other commands for keys, and counts the rows
+//! in an export.
 //!
 //! `record/shop.rs` writes two rounds of requests. Snapshots, backups and exports have only the first one.
 
@@ -38,6 +39,8 @@ async fn check_retries(shop: &Shop, files: &Files, round: usize) {
         }
         assert_eq!(shop.buy(path, &item, ACCOUNT, &item).await, stored, "{item}");
     }
+    // The log has freed this key, although this build has no retryable output.
+    assert_eq!(shop.reserve(round).await, Ok(json!(null)));
     // A session compares no commands, and only its stored output can make this one fail.
     let session = str::from_utf8(&files["/session.json"]).unwrap();
     assert_eq!(shop.buy_in_session(session, round, "other").await, Err(400));
@@ -45,6 +48,8 @@ async fn check_retries(shop: &Shop, files: &Files, round: usize) {
 
 async fn check_source(mut files: Files, form: Form, source: Source) {
     println!("opening {source:?}");
+    // A node would refuse to replay the log with the capacity of this build.
+    files.remove("/data/.initial-state");
     if source == Source::LogAlone {
         files.retain(|path, _| !path.ends_with(".snap") && !path.starts_with("/data/store/"));
     }
@@ -121,6 +126,17 @@ async fn the_store_keeps_its_keys_its_skips_and_its_named_outboxes() {
 async fn shards_keep_their_keys_their_skips_and_their_named_outboxes() {
     assert_ne!(shard_of(ACCOUNT.as_bytes(), SHARDS), shard_of(OTHER_ACCOUNT.as_bytes(), SHARDS));
     check("fifth-shards", Form::Shards).await;
+}
+
+#[actix_web::test]
+async fn each_form_keeps_its_keys_of_the_second_format_and_imports_its_row_counts() {
+    for (name, form) in
+        [("sixth-plain", Form::Plain), ("sixth-tables", Form::Tables), ("sixth-shards", Form::Shards)]
+    {
+        let export = String::from_utf8(fixture(name).remove("/export.jsonl").unwrap()).unwrap();
+        assert!(export.contains(r#""format":2"#) && export.contains(r#""rows":"#), "{export}");
+        check(name, form).await;
+    }
 }
 
 /// A store also opens if it rejects its checksums, so only a log message shows the difference.

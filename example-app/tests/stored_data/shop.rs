@@ -1,5 +1,5 @@
 //! A shop with idempotency keys and two named outboxes, in each form of state. Its types and requests
-//! describe `fifth-plain.txt`, `fifth-tables.txt` and `fifth-shards.txt`, so they never change.
+//! describe the fixtures `plain`, `tables` and `shards` from `fifth-` on, so they can only grow.
 
 use std::{future::ready, time::Duration};
 
@@ -39,6 +39,8 @@ enum Action {
     Buy(String),
     EraseReceipt(String),
     ResizeMails(usize),
+    /// Since 0.1.5. Its output is retryable in the recorder.
+    Reserve,
 }
 
 /// Begins with the account.
@@ -55,6 +57,14 @@ pub(crate) struct Summary {
 
 fn panic_on_poison(item: &str) {
     assert!(!(item.starts_with("poison") && IS_RECORDER), "a deliberate panic");
+}
+
+fn reserve() -> Receipt {
+    IS_RECORDER.then(|| (0, "later".to_owned()))
+}
+
+fn is_retryable(receipt: &Receipt) -> bool {
+    IS_RECORDER && *receipt == reserve()
 }
 
 fn erased_receipts((_, action): &Command) -> Option<impl Fn(&Receipt) -> bool> {
@@ -91,6 +101,7 @@ impl StateMachine for Plain {
                 return Some((self.items.len(), item));
             }
             Action::ResizeMails(capacity) => self.mails.set_capacity(capacity),
+            Action::Reserve => return reserve(),
             Action::EraseReceipt(_) => {}
         }
         None
@@ -98,6 +109,10 @@ impl StateMachine for Plain {
 
     fn erased_outputs(command: &Command) -> Option<impl Fn(&Receipt) -> bool> {
         erased_receipts(command)
+    }
+
+    fn is_retryable(receipt: &Receipt) -> bool {
+        is_retryable(receipt)
     }
 }
 
@@ -142,6 +157,7 @@ impl Store for Tables {
                 return Ok(Some((number, item)));
             }
             Action::ResizeMails(capacity) => tables.set_capacity(MAILS, capacity as u64)?,
+            Action::Reserve => return Ok(reserve()),
             Action::EraseReceipt(_) => {}
         }
         Ok(None)
@@ -149,6 +165,10 @@ impl Store for Tables {
 
     fn erased_outputs(command: &Command) -> Option<impl Fn(&Receipt) -> bool> {
         erased_receipts(command)
+    }
+
+    fn is_retryable(receipt: &Receipt) -> bool {
+        is_retryable(receipt)
     }
 }
 
@@ -251,6 +271,11 @@ impl Shop {
 
     pub(crate) async fn buy(&self, path: &str, key: &str, account: &str, item: &str) -> Result<Value, u16> {
         self.post(path, &[("idempotency-key", key)], json!([account, {"Buy": item}])).await
+    }
+
+    pub(crate) async fn reserve(&self, round: usize) -> Result<Value, u16> {
+        self.post("/buy", &[("idempotency-key", &format!("reserve-{round}"))], json!([ACCOUNT, "Reserve"]))
+            .await
     }
 
     pub(crate) async fn buy_in_session(

@@ -1,4 +1,4 @@
-//! Records `fifth-plain.txt`, `fifth-tables.txt` or `fifth-shards.txt`. See `../README.md`.
+//! Records `sixth-plain.txt`, `sixth-tables.txt` or `sixth-shards.txt`. See `../README.md`.
 
 #![allow(dead_code, reason = "the tests use the rest of the shared modules")]
 
@@ -30,6 +30,7 @@ async fn write(shop: &Shop, action: Value) {
 
 async fn record_round(shop: &Shop, session: &str, round: usize) {
     assert_eq!(shop.buy_in_session(session, round, &format!("poison-session-{round}")).await, Err(400));
+    assert_eq!(shop.reserve(round).await, Ok(json!([0, "later"])));
     for (path, item, stored) in purchases(round) {
         let result = shop.buy(path, &item, ACCOUNT, &item).await;
         match stored {
