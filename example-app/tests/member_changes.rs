@@ -132,3 +132,20 @@ fn the_member_list_follows_nodes_that_restart_at_new_addresses() {
         })
     });
 }
+
+#[test]
+fn two_resizes_at_once_leave_the_wanted_number_of_voters() {
+    for commands in
+        [["resize 3 --remove 4,5", "resize 3 --remove 2,3"], ["resize 3", "resize 3 --remove 2,3"]]
+    {
+        let cluster = crate::health::healthy(PROGRAM.as_ref(), 5, 0, None);
+        repeat(&cluster, "leader move 1");
+        let outputs = thread::scope(|scope| {
+            let cluster = &cluster;
+            let threads = commands.map(|it| scope.spawn(move || crate::health::raftctl(cluster, 1, it)));
+            threads.map(|thread| thread.join().unwrap())
+        });
+        let voters = cluster.status(1).unwrap().members.voters;
+        assert!(voters.len() >= 3, "{voters:?} after {outputs:?}");
+    }
+}

@@ -5,6 +5,7 @@
 //! [`executor`] carries them out. Nothing stores the plan: a repeated command plans again.
 
 mod executor;
+mod guard;
 mod layout;
 mod observer;
 mod planner;
@@ -24,6 +25,7 @@ use raft_actor::{NodeId, shards::MAP_GROUP};
 use raft_actor_client::{Operator, Placeholder, parse_integer};
 use serde_json::json;
 
+pub(crate) use self::guard::{in_loans, pin_voters};
 use self::{
     executor::Executor,
     layout::Layout,

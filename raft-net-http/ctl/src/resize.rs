@@ -1,16 +1,20 @@
 //! The command `resize`. With shards, the [planner](crate::placement) carries it out.
 
-use std::{cmp::Reverse, collections::BTreeSet, io::Write};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    io::Write,
+};
 
 use clap::{Arg, ArgMatches, Command};
 use raft_actor::NodeId;
-use raft_actor_client::{Cluster, Operator, changes::MembersChange, status::Members};
+use raft_actor_client::{Cluster, HealthReport, Operator, changes::MembersChange, status::Members};
 
 use crate::{
     Failure,
     flags::{group, integer, invalid, node_ids, switch},
     groups::change_each,
-    placement::{self, NEEDS_UPGRADE, name_nodes},
+    placement::{self, NEEDS_UPGRADE, in_loans, name_nodes, pin_voters},
     preflight::{Scope, check_changes, checked_groups, is_sharded, works},
     status::print_json,
 };
@@ -43,29 +47,31 @@ pub(crate) fn run(
     }
     let operator: &Operator = &through_member(operator);
     let plan = |cluster: &Cluster| plan(cluster, size, &removed);
-    let resize = |operator: &Operator, cluster: &Cluster| -> Result<serde_json::Value, Failure> {
+    let resize = |operator: &Operator, cluster: &Cluster| -> Result<(serde_json::Value, String), Failure> {
         let change: MembersChange = plan(cluster).map_err(Failure::Refused)?;
-        check_health(operator, &removed)?;
-        Ok(match flags.get_flag("dry-run") {
-            true => serde_json::json!(change),
-            false => serde_json::json!(carry_out(operator, cluster, &change, size)?),
-        })
-    };
-    let describe = |cluster: &Cluster| {
-        let after: Cluster = cluster.after(&plan(cluster).unwrap_or_default());
-        let verb: &str = if flags.get_flag("dry-run") { "would be" } else { "are" };
-        format!("the voters {verb} {}", name_nodes(&after.members.voters))
+        let health: HealthReport = check_health(operator, &removed)?;
+        let planned: Vec<NodeId> = cluster.after(&change).members.voters;
+        if flags.get_flag("dry-run") {
+            return Ok((serde_json::json!(change), format!("the voters would be {}", name_nodes(&planned))));
+        }
+        let guarded = guarded(change, &cluster.members, &in_loans(&health));
+        let members: Members = carry_out(operator, cluster, &guarded, size)?;
+        // A node that has removed itself may not have heard of that yet.
+        let voters = if members.voters == cluster.members.voters { &planned } else { &members.voters };
+        Ok((serde_json::json!(members), format!("the voters are {}", name_nodes(voters))))
     };
     let (result, text, clusters) = match checked_groups(operator, flags, Scope::All, |it| plan(it).map(drop))?
     {
         Some(groups) => {
             let results = change_each(operator, &groups, resize)?;
-            let lines = crate::groups::lines(groups.iter().map(|(id, it)| (*id, describe(it))));
+            let lines = crate::groups::lines(results.iter().map(|(id, (_, text))| (*id, text.clone())));
+            let results = BTreeMap::from_iter(results.into_iter().map(|(id, (result, _))| (id, result)));
             (serde_json::json!(results), lines.join("\n"), Vec::from_iter(groups.into_values()))
         }
         None => {
             let cluster: Cluster = operator.cluster()?;
-            (resize(operator, &cluster)?, describe(&cluster), vec![cluster])
+            let (result, text) = resize(operator, &cluster)?;
+            (result, text, vec![cluster])
         }
     };
     if json {
@@ -93,7 +99,7 @@ fn through_member(operator: &Operator) -> Operator {
     }
 }
 
-fn check_health(operator: &Operator, removed: &BTreeSet<NodeId>) -> Result<(), Failure> {
+fn check_health(operator: &Operator, removed: &BTreeSet<NodeId>) -> Result<HealthReport, Failure> {
     let (_, health) = operator.cluster_health()?;
     if health.wanted_voters.is_empty() {
         return Err(Failure::Refused(NEEDS_UPGRADE.to_owned()));
@@ -103,8 +109,15 @@ fn check_health(operator: &Operator, removed: &BTreeSet<NodeId>) -> Result<(), F
         Some(node) => {
             Err(Failure::Refused(format!("node {node} awaits its vote; wait for it, start it, or remove it")))
         }
-        None => Ok(()),
+        None => Ok(health),
     }
+}
+
+fn guarded(change: MembersChange, members: &Members, in_loans: &BTreeSet<NodeId>) -> MembersChange {
+    if change == MembersChange::default() {
+        return change;
+    }
+    pin_voters(change, members.voters.iter().copied(), &members.priorities, in_loans)
 }
 
 /// Keeps the lower number in force during the change, so that the leader promotes no spares by itself.

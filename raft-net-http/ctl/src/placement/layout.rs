@@ -33,6 +33,8 @@ pub(super) struct Group {
     pub(super) voters: BTreeSet<NodeId>,
     /// The learners that get their vote once they have caught up, as after a lost disk.
     pub(super) awaited: BTreeSet<NodeId>,
+    /// The members that lend or borrow a vote or data groups.
+    pub(super) in_loans: BTreeSet<NodeId>,
     /// The wanted number of voters, or 0 if the leader does not report it.
     pub(super) wanted: usize,
     /// The state of each member, including learners and placeholders.

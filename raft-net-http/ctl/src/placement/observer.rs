@@ -14,7 +14,10 @@ use raft_actor::{
 };
 use raft_actor_client::{ClientError, Cluster, HealthReport, Operator, cluster::Problem, groups::Overview};
 
-use super::layout::{Group, Layout, Replica, name_nodes, owner};
+use super::{
+    guard::in_loans,
+    layout::{Group, Layout, Replica, name_nodes, owner},
+};
 use crate::{
     Failure, leader,
     preflight::{can_commit, works},
@@ -148,6 +151,7 @@ fn layout(overview: &Overview, health: &HealthReport, map: &ShardMap) -> Layout 
     }
     for (id, group) in &mut layout.groups {
         group.awaited = health.awaited_voters.get(id).cloned().unwrap_or_default();
+        group.in_loans = if *id == MAP_GROUP { in_loans(health) } else { BTreeSet::new() };
         group.wanted = health.wanted_voters.get(id).map_or(0, |count| *count as usize);
     }
     layout.successors.clone_from(&health.successors);

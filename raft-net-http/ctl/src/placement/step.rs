@@ -13,7 +13,10 @@ use raft_actor::{
 use raft_actor_client::{Placeholder, changes::MembersChange};
 use serde::Serialize;
 
-use super::layout::{Group, Layout, Replica, name_nodes, owner};
+use super::{
+    guard::{pin_member, pin_voters},
+    layout::{Group, Layout, Replica, name_nodes, owner},
+};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "step", rename_all = "snake_case")]
@@ -260,16 +263,15 @@ fn move_replicas(
 }
 
 /// Makes a change fail if another command has replaced a voter or a placeholder since the observation.
-/// Otherwise, two commands could promote the same learner and remove one voter each. The guard sets the
-/// current priorities again, which a group accepts only for its members.
+/// Otherwise, two commands could promote the same learner and remove one voter each.
 fn guarded(group: &Group, mut change: MembersChange) -> MembersChange {
     for member in group.members() {
-        let is_named: bool = change.remove.contains(&member) || change.demote.contains(&member);
-        if (group.voters.contains(&member) || owner(member) != member) && !is_named {
-            change.priorities.insert(member, group.priorities.get(&member).copied().unwrap_or(1));
+        if owner(member) != member && !change.remove.contains(&member) {
+            pin_member(&mut change, member, &group.priorities);
         }
     }
-    change
+    let voters = group.voters.iter().copied().filter(|voter| owner(*voter) == *voter);
+    pin_voters(change, voters, &group.priorities, &group.in_loans)
 }
 
 fn send(group: GroupId, change: MembersChange) -> Next {

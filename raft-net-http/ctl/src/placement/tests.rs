@@ -361,6 +361,39 @@ fn of_two_commands_that_promote_the_same_learner_only_one_removes_a_voter() {
 }
 
 #[test]
+fn two_resizes_that_keep_different_voters_never_leave_too_few() {
+    let next = |model: &Model, drained: [u64; 2]| {
+        let goal = Goal::Resize { voters: 3, group: None, drained: drained.map(NodeId).into() };
+        let steps = plan(&model.layout(), &goal).map(|plan| plan.steps).unwrap_or_default();
+        steps.iter().find_map(|step| match step.next(&model.layout()) {
+            Next::Send(mut requests) if !matches!(step, Step::RecordSize { .. }) => requests.pop(),
+            _ => None,
+        })
+    };
+    for_each_seed(|random| {
+        let mut model = Model::default();
+        for id in [MAP_GROUP, GroupId(1)] {
+            model.groups.insert(id, membership(&(1..=5).map(NodeId).collect()));
+            model.leaders.insert(id, NodeId(1));
+            model.wanted.insert(id, 3);
+        }
+        // Each command observes and sends in turn, so the other one can come in between.
+        let mut requests = [None, None];
+        for command in (0..20).map(|_| random.below(2)) {
+            match requests[command].take() {
+                None => requests[command] = next(&model, [[4, 5], [2, 3]][command]),
+                Some(Request::Members(id, change)) => {
+                    let after = model.groups[&id].apply(&MembershipChange::try_from(*change).unwrap());
+                    model.groups.extend(after.ok().map(|after| (id, after)));
+                }
+                Some(_) => {}
+            }
+            assert!(model.groups.values().all(|it| it.voters().len() >= 3), "{:?}", model.groups);
+        }
+    });
+}
+
+#[test]
 fn shards_do_not_move_between_groups_that_tolerate_different_numbers_of_failures() {
     let mut model = Model::default();
     for (id, voters, shards) in [(0, &[1, 2, 3][..], 0), (1, &[1, 2, 3], 30), (2, &[1], 2)] {
