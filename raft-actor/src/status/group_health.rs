@@ -17,6 +17,10 @@ use crate::{
 pub struct GroupHealth {
     /// The leader, if it has responded itself.
     pub leader: Option<NodeId>,
+    /// Otherwise, a silent node from which a follower still receives heartbeats. This is public only for
+    /// `raft-actor-protocol`.
+    #[doc(hidden)]
+    pub followed_leader: Option<NodeId>,
     /// The leader's member list, or else the newest one. Empty if no node has reported one.
     pub members: Membership,
     /// The nodes on which the group can't rely.
@@ -118,8 +122,22 @@ impl GroupHealth {
             group.problems.entry(*node).or_insert(Cause::Diverged);
         }
         let full: BTreeSet<NodeId> = all().filter(|it| it.is_log_full).map(|it| it.id).collect();
+        group.followed_leader = group.find_followed_leader(all());
         group.is_writable = leader.is_some_and(|leader| group.can_commit(leader, &full));
         group
+    }
+
+    /// Only a follower that would start an election forgets a dead leader.
+    fn find_followed_leader<'a>(&self, statuses: impl Iterator<Item = &'a Status>) -> Option<NodeId> {
+        let would_campaign =
+            |it: &&Status| self.members.can_lead(it.id) && !self.problems.contains_key(&it.id);
+        let follower = statuses.filter(would_campaign).max_by_key(|it| (it.term, it.leader))?;
+        follower.leader.filter(|leader| {
+            self.leader.is_none()
+                && self.problems.get(leader) == Some(&Cause::Silent)
+                && !follower.unreachable.contains(leader)
+                && follower.election_in.is_some_and(|time| !time.is_zero())
+        })
     }
 
     fn can_commit(&self, leader: &Status, full: &BTreeSet<NodeId>) -> bool {

@@ -12,7 +12,7 @@ use crate::{
     cluster::{Cluster, NodeReport},
     describe::{
         health::{HealthReport, causes},
-        phrases::{alarms, describe, describe_group, list, number, phrases},
+        phrases::{alarms, describe, describe_group, list, number, phrases, unasked_leader},
         summary::Summary,
     },
     reason::replica_not_started,
@@ -127,6 +127,9 @@ impl Overview {
         }
         let has_leaders = health.groups.values().all(|group| group.leader.is_some());
         sentences.extend(match (health.failures_tolerated(), health.unavailable_shards.len()) {
+            (None, _) if let Some(leader) = only_unasked_leaders(health) => {
+                Some(unasked_leader(self.nodes.get(&leader).and_then(|it| it.error.as_ref())))
+            }
             (None, 0) => has_leaders.then(|| "Writes can fail.".to_owned()),
             (None, 1) => Some("1 shard is unavailable.".to_owned()),
             (None, shards) => Some(format!("{shards} shards are unavailable.")),
@@ -138,8 +141,14 @@ impl Overview {
     }
 }
 
+/// If only silent leaders with followers keep the groups from counting as writable, returns one of them.
+fn only_unasked_leaders(health: &Health) -> Option<NodeId> {
+    let leaders = health.groups.values().filter(|group| !group.is_writable).map(|it| it.followed_leader);
+    leaders.min().flatten()
+}
+
 fn headline(health: &Health) -> String {
-    let leaderless = health.groups.values().filter(|group| group.leader.is_none()).count();
+    let leaderless = health.groups.values().filter(|it| it.leader.or(it.followed_leader).is_none()).count();
     let mut sentences = vec![match (leaderless, health.groups.len()) {
         (_, 0) => "No group has started yet.".to_owned(),
         (0, 1) => "The only group has a leader.".to_owned(),

@@ -148,7 +148,7 @@ pub(crate) fn for_node(cause: Cause, node: NodeId, replacement: Replacement) -> 
 /// If too few voters work to elect a leader, says which nodes to bring back.
 pub(crate) fn for_quorum(group: &GroupHealth) -> Option<String> {
     let members = &group.members;
-    if group.is_writable {
+    if group.is_writable || group.followed_leader.is_some() {
         return None;
     }
     if members.voters().is_empty() {

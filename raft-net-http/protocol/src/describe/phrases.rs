@@ -8,11 +8,25 @@ use raft_actor::{
 };
 
 pub(crate) fn describe_group(group: &GroupHealth) -> Option<String> {
-    let leaderless = group.leader.is_none().then(|| "There is no leader.".to_owned());
+    let leaderless = group.leader.is_none().then(|| describe_leader(group));
     let of_nodes = group.problems.iter().map(|(node, problem)| describe(*problem, &[*node]));
     let sentences: Vec<String> =
         leaderless.into_iter().chain(of_nodes).chain(missing_voters(group)).collect();
     (!sentences.is_empty()).then(|| sentences.join(" "))
+}
+
+pub(crate) fn describe_leader(group: &GroupHealth) -> String {
+    match (group.leader, group.followed_leader) {
+        (Some(leader), _) => format!("Node {leader} leads."),
+        (None, Some(leader)) => format!("Node {leader} leads, according to a follower."),
+        (None, None) => "There is no leader.".to_owned(),
+    }
+}
+
+/// `error` says why the node that has collected the statuses could not ask the leader.
+pub(crate) fn unasked_leader(error: Option<&String>) -> String {
+    let error = error.map(|it| format!(" ({})", it.replace(char::is_control, " "))).unwrap_or_default();
+    format!("Writes may work, but this check can't reach the leader{error}.")
 }
 
 pub(crate) fn missing_voters(group: &GroupHealth) -> Option<String> {

@@ -12,7 +12,7 @@ use crate::{
     cluster::Cluster,
     describe::{
         advice,
-        phrases::{alarms, describe, list, missing_voters, number},
+        phrases::{alarms, describe, describe_leader, list, missing_voters, number, unasked_leader},
     },
 };
 
@@ -64,10 +64,7 @@ pub(crate) fn summarize(cluster: &Cluster, health: &Health) -> Summary {
     if !cluster.members.addresses.contains_key(&asked) && !group.problems.contains_key(&asked) {
         headline.push(format!("Node {asked} is not a member of the cluster, so its data may be old."));
     }
-    headline.push(match group.leader {
-        Some(leader) => format!("Node {leader} leads."),
-        None => "There is no leader.".to_owned(),
-    });
+    headline.push(describe_leader(&group));
     let mut problems: BTreeMap<Cause, Vec<NodeId>> = BTreeMap::new();
     group.problems.iter().for_each(|(node, cause)| problems.entry(*cause).or_default().push(*node));
     headline.extend(problems.iter().map(|(cause, nodes)| describe(*cause, nodes)));
@@ -80,6 +77,9 @@ pub(crate) fn summarize(cluster: &Cluster, health: &Health) -> Summary {
             headline.push(spare_nodes(cluster, spare, false))
         }
         Some(spare) => meaning.push(spare_nodes(cluster, spare, !problems.is_empty())),
+        None if let Some(leader) = group.followed_leader => {
+            meaning.push(unasked_leader(cluster.nodes.get(&leader).and_then(|it| it.error.as_ref())));
+        }
         None if group.leader.is_some() || !problems.keys().copied().all(advice::is_down) => {
             meaning.push("Writes fail.".to_owned());
         }

@@ -1,11 +1,14 @@
+use std::time::Duration;
+
 use raft_actor::{
-    status::{Health, PeerState},
+    status::{Health, PeerState, Status},
     types::{ClusterId, GroupId, LogIndex, NodeId, Role, Term},
 };
 
 use crate::{
     cluster::{Cluster, NodeReport},
     describe::health::HealthReport,
+    groups::Overview,
     status::{Members, NodeStatus, PeerProgress},
 };
 
@@ -230,4 +233,41 @@ fn a_new_version_waits_for_the_nodes_that_are_not_upgraded() {
     assert!(cluster(three.clone()).summary.contains("waits for node 1."));
     upgrade(&mut three, 1, 2);
     assert_eq!(cluster(three).summary, "Node 2 leads. The cluster can lose one node.");
+}
+
+#[test]
+fn a_silent_leader_counts_while_a_follower_receives_its_heartbeats() {
+    let summaries = |silent: &[u64], change: fn(&mut Status)| {
+        let mut reports = reports(&[1, 2, 3]);
+        kill(&mut reports, silent);
+        let mut cluster = cluster(reports);
+        let mut evidence = cluster.evidence();
+        for status in evidence.values_mut().flat_map(|node| node.groups.values_mut()) {
+            status.election_in = Some(Duration::from_millis(200));
+            change(status);
+        }
+        let answer = |it: &NodeReport| {
+            Ok([(GroupId(0), it.status.clone().ok_or_else(|| it.error.clone().unwrap())?)].into())
+        };
+        let answers = cluster.nodes.iter().map(|(node, report)| (*node, answer(report))).collect();
+        let reports =
+            [Overview::new(&cluster.members.addresses, &answers).judge(&evidence), cluster.judge(&evidence)];
+        assert!(reports.iter().all(|report| !report.is_working));
+        reports.map(|report| report.summary.to_string())
+    };
+    for silent in [&[2][..], &[2, 3]] {
+        let [all, one] = summaries(silent, |_| {});
+        assert!(all.starts_with("The only group has a leader."), "{all}");
+        assert!(one.starts_with("Node 2 leads, according to a follower."), "{one}");
+        let end = "Writes may work, but this check can't reach the leader (nothing listens there).";
+        assert!(all.ends_with(end) && one.ends_with(end), "{all} {one}");
+    }
+    let losses: [fn(&mut Status); 3] = [
+        |status| status.unreachable = [NodeId(2)].into(),
+        |status| status.election_in = Some(Duration::ZERO),
+        |status| status.leader = None,
+    ];
+    for loss in losses {
+        assert!(summaries(&[2], loss).iter().all(|summary| summary.contains("no leader")));
+    }
 }
