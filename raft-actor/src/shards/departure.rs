@@ -84,6 +84,7 @@ impl Router {
             if !endangered.is_empty() && !candidates.iter().any(can_help) {
                 return false;
             }
+            let has_candidate = candidates.iter().any(|node| *node != id && !absent.contains(node));
             absent.retain(|node| endangered.iter().any(|it| it.is_voter(*node)));
             let now = self.runtime().now();
             let wait = wait.get_or_insert_with(|| {
@@ -104,8 +105,9 @@ impl Router {
             } else if can_advance && successors.iter().any(is_copying) {
                 wait.copied = now;
             }
-            // A successor that waits for a stuck group goes on to the next one sooner than this.
-            let limit = self.succession_timeout().saturating_mul(2);
+            // A successor that waits for a stuck group goes on to the next one after one timeout. If all
+            // candidates are absent, the whole cluster may be stopping, so wait only for a restart.
+            let limit = self.succession_timeout().saturating_mul(if has_candidate { 2 } else { 1 });
             if now.since(wait.copied) > limit || now.since(wait.fewest.1) > COPY_TIMEOUT {
                 return false;
             }

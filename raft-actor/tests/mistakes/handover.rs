@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::future::{join, join_all};
 use raft_actor::{
-    GroupId, MembershipChange, NodeId, ShutdownOutcome,
+    Config, GroupId, MembershipChange, NodeId, ShutdownOutcome,
     membership::{ChangeError, MembershipError},
     node::recovery::ClusterRecovery,
 };
@@ -233,6 +233,23 @@ fn a_stop_waits_neither_for_a_dead_spare_nor_for_a_cluster_that_stops() {
             assert!(site.shut_down(id).await < Duration::from_secs(2));
         }
         site.start(&ALL).await;
+        site.assert_serve(&ALL).await;
+    });
+}
+
+#[test]
+fn nodes_do_not_wait_long_for_a_spare_that_stops_after_them() {
+    sharded(&ALL, async |site| {
+        site.start_spares(&[4]).await;
+        let stop = async |id: u64| {
+            site.sleep(100 * id).await;
+            site.shut_down(id).await
+        };
+        // With the timeouts for several zones, systemd kills a node after twenty of them.
+        let limit = Config::default().election_timeout_max * 17;
+        let times = join_all([1, 2, 3, 4].map(stop)).await;
+        assert!(times.iter().all(|time| *time < limit), "{times:?}");
+        site.start(&[1, 2, 3, 4]).await;
         site.assert_serve(&ALL).await;
     });
 }
