@@ -165,7 +165,7 @@ impl HttpTransport {
                 let stream: TcpStream =
                     TcpStream::connect(candidate).await.map_err(|error| match error.kind() {
                         io::ErrorKind::ConnectionRefused => {
-                            (1, TransportError::NotListening { peer, address: address.to_owned() })
+                            (1, TransportError::NotListening { peer, address: resolved(address, candidate) })
                         }
                         _ => (0, unreachable(error.into())),
                     })?;
@@ -493,5 +493,14 @@ async fn with_progress(
             Err(_) if written.load(Ordering::Relaxed) != before => {}
             Err(_) => return Err(LinkError::Stalled(send_timeout)),
         }
+    }
+}
+
+/// Adds the IP address to a name, because the peer may listen at another one.
+fn resolved(address: &str, candidate: SocketAddr) -> String {
+    if address.parse::<SocketAddr>().is_ok() {
+        address.to_owned()
+    } else {
+        format!("{address} ({candidate})")
     }
 }

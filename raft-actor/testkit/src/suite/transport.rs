@@ -257,7 +257,8 @@ pub async fn connecting_to_an_unused_address_fails_in_time(fixture: &mut impl Tr
             TransportError::Unreachable { peer, address: tried, .. }
             | TransportError::NotListening { peer, address: tried },
         ) => {
-            assert_eq!((peer, tried), (NodeId(107), address), "the error contains the node and its address");
+            let is_named = peer == NodeId(107) && tried.starts_with(&address);
+            assert!(is_named, "the error contains the node and its address, not node {peer} at {tried}");
         }
         other => panic!("no node listens at {address}, but the result was {other:?}"),
     }
