@@ -91,11 +91,14 @@ fn systemd_restarts_a_node_except_after_a_fatal_error() {
 }
 
 #[test]
-fn a_lack_of_file_descriptors_is_no_fatal_error() {
-    // These are ENFILE, EMFILE and EIO.
-    for (number, code) in [(23, EXIT_PORT_BUSY), (24, EXIT_PORT_BUSY), (5, EXIT_FAILED)] {
-        let source = io::Error::from_raw_os_error(number);
-        let error = StorageError::Io { operation: "open", path: "log".into(), source };
-        assert_eq!(cannot_start(error), ExitCode::from(code));
+fn a_shortage_is_no_fatal_error_unless_an_fsync_has_failed() {
+    let code = |operation, source| cannot_start(StorageError::Io { operation, path: "log".into(), source });
+    let [temporary, fatal] = [EXIT_PORT_BUSY, EXIT_FAILED].map(ExitCode::from);
+    let [eio, enomem, enfile, emfile] = [5, 12, 23, 24].map(|it| move || io::Error::from_raw_os_error(it));
+    for shortage in [enomem(), enfile(), emfile(), io::ErrorKind::OutOfMemory.into()] {
+        assert_eq!(code("open", shortage), temporary);
     }
+    assert_eq!([code("open", eio()), code("flush", enomem())], [fatal; 2]);
+    // The fsync of a directory first opens it.
+    assert_eq!(code("flush", emfile()), temporary);
 }

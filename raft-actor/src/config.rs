@@ -90,6 +90,9 @@ pub struct Config {
     /// Let the routes of `raft-net-http` accept requests with several writes or queries. Turn it off if a
     /// proxy or middleware checks, limits or logs each call. Default: true.
     pub client_batches: bool,
+    /// Let the servers of `raft-net-http` tell systemd when the node has started. Turn it off if the program
+    /// does that itself. Default: true.
+    pub notify_systemd: bool,
     /// Whether a backup of shards holds all deliveries, so that a restore keeps the events between shards.
     /// Turn it off only if no outbox writes to a shard. Default: true.
     pub backup_holds_outboxes: bool,
@@ -187,6 +190,7 @@ impl Default for Config {
             shutdown_timeout: Duration::from_secs(10),
             drain_period: Duration::ZERO,
             client_batches: true,
+            notify_systemd: true,
             backup_holds_outboxes: true,
             idle_timeout: Duration::from_secs(620),
             snapshot_entries: 100_000,

@@ -1,7 +1,13 @@
 //! Items that are public only for the other crates of the framework. Any release can change them.
 
+use std::{
+    fs::File,
+    io::{self, ErrorKind},
+    path::Path,
+};
+
 pub use crate::{
-    error::wording::*,
+    error::{shortage::is_shortage, wording::*},
     node::survey::{ReplicaContents, StoredReplica},
     sessions::keys::KeyedRequest,
     state_machine::{
@@ -22,6 +28,14 @@ pub mod joining {
 
 pub mod offline {
     pub use crate::offline::*;
+}
+
+/// Flushes the directory of a backup or an export. Some shares refuse that, and offer nothing in its place.
+pub fn sync_shared_directory(directory: &Path) -> io::Result<()> {
+    match File::open(directory.join("."))?.sync_all() {
+        Err(error) if [ErrorKind::InvalidInput, ErrorKind::Unsupported].contains(&error.kind()) => Ok(()),
+        synced => synced,
+    }
 }
 
 pub fn panic_message(panic: &(dyn std::any::Any + Send)) -> &str {

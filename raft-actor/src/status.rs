@@ -210,6 +210,11 @@ pub struct Status {
     #[doc(hidden)]
     #[serde(skip)]
     pub is_group_waiting: bool,
+    /// Whether the node still applies entries that it had applied before its restart, and needs no leader for
+    /// that. This is public only for `raft-net-http`.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub is_replaying: bool,
     /// Whether this leader waits at a command that a node has applied before. A skip would lose that write.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) was_failed_command_applied: bool,

@@ -11,6 +11,7 @@ mod process_1;
 mod sighup;
 #[cfg(target_arch = "x86_64")]
 mod system_calls;
+mod threads;
 
 use std::{path::PathBuf, time::Duration};
 

@@ -64,6 +64,18 @@ fn a_node_follows_the_dns_records_of_a_peer_and_tries_each_address() {
 }
 
 #[test]
+fn the_logs_show_what_the_name_of_a_peer_port_means_on_each_side() {
+    let (mut cluster, _shim) = pair("two.test 127.0.0.2 0");
+    let port = cluster.ports[1];
+    cluster.wait_for_log(1, &format!("nothing listens at two.test:{port} (127.0.0.2:{port})"));
+    cluster.kill(2);
+    cluster.flags.push(format!("--address=localhost:{port}"));
+    cluster.variables.remove(&2);
+    cluster.start(2);
+    cluster.wait_for_log(2, &format!(":{port}, which only this machine can reach"));
+}
+
+#[test]
 fn a_node_waits_for_its_own_name_and_address() {
     let mut cluster = cluster(1);
     cluster.flags.push(format!("--address=own.test:{}", cluster.ports[0]));

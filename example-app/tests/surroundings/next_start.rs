@@ -3,7 +3,10 @@
 use std::{fs, os::unix::net::UnixDatagram};
 
 use super::{TIMEOUT, certificates, cluster};
-use crate::health::{get, raftctl};
+use crate::{
+    harness::wait_until,
+    health::{get, raftctl},
+};
 
 #[test]
 fn only_a_node_that_listens_notifies_the_service_manager() {
@@ -19,6 +22,23 @@ fn only_a_node_that_listens_notifies_the_service_manager() {
     assert!(!cluster.command(1).env("NOTIFY_SOCKET", path).output().unwrap().status.success());
     manager.set_nonblocking(true).unwrap();
     manager.recv(&mut message).unwrap_err();
+}
+
+#[test]
+fn a_restarted_node_that_waits_for_a_leader_is_ready() {
+    for groups in [None, Some(2)] {
+        let (mut cluster, mut message) =
+            (crate::health::healthy(crate::PROGRAM.as_ref(), 2, 0, groups), [0; 64]);
+        cluster.nodes().for_each(|node| cluster.kill(node));
+        let manager = UnixDatagram::bind(cluster.path("notify")).unwrap();
+        manager.set_read_timeout(Some(TIMEOUT)).unwrap();
+        cluster.variables.insert(1, vec![("NOTIFY_SOCKET", cluster.path("notify").display().to_string())]);
+        cluster.start(1);
+        wait_until(TIMEOUT, "the notification", || {
+            let length = manager.recv(&mut message).unwrap();
+            message[..length] == *b"READY=1\n"
+        });
+    }
 }
 
 #[test]

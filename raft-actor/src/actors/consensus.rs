@@ -532,6 +532,7 @@ impl Consensus {
         Status {
             is_stopping: !self.shutdown.is_running(),
             is_housekeeping: self.turns.is_active(),
+            is_replaying: self.raft.replay().is_replaying,
             unreachable: self.peers.unreachable(),
             refusal: self.peers.rejections.refusal(&self.raft),
             is_disk_replaced: self.peers.rejections.is_disk_replaced(self.raft.id()),

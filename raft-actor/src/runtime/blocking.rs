@@ -15,12 +15,16 @@ use std::{
 use tokio::{
     runtime::{Builder, Handle, Runtime},
     sync::oneshot,
+    time::sleep,
 };
 
 use super::{BlockingWork, BoxFuture, use_batch_scheduling};
 
 /// tokio uses its idle threads in turn, so with a long timeout, a little work keeps all of them alive.
 const THREAD_IDLE_MAX: Duration = Duration::from_secs(1);
+
+/// How long work waits after the system has refused a thread.
+const THREAD_RETRY: Duration = Duration::from_secs(1);
 
 /// Prepares the calling thread to run actors, and returns its runtime. The thread must be one of our own.
 pub(super) fn runtime_for_own_thread() -> std::io::Result<Runtime> {
@@ -73,13 +77,28 @@ impl Workers {
         // A pool that has shut down drops the worker at once, which takes the lock.
         drop(queue);
         let worker: StartingWorker = StartingWorker(Some(self.clone()));
-        self.0.pool.spawn_blocking(move || worker.run());
+        if !try_spawn(&self.0.pool, move || worker.run()) {
+            // The pool has kept the worker, and its next thread runs it.
+            tracing::error!("cannot start a worker thread; the node waits until the system allows one");
+            let pool: Handle = self.0.pool.clone();
+            self.0.pool.spawn(async move {
+                sleep(THREAD_RETRY).await;
+                while !try_spawn(&pool, || {}) {
+                    sleep(THREAD_RETRY).await;
+                }
+            });
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
         // No foreign code runs while the lock is held, so the queue is intact even if the lock is poisoned.
         self.0.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// tokio panics if its pool has no thread, and can't start one.
+fn try_spawn(pool: &Handle, work: impl FnOnce() + Send + 'static) -> bool {
+    catch_unwind(AssertUnwindSafe(|| pool.spawn_blocking(work))).is_ok()
 }
 
 /// A worker that waits for its thread. If the pool drops it, it drops the waiting work.

@@ -4,7 +4,7 @@
 use std::{
     any::Any,
     collections::BTreeSet,
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::Ordering},
 };
 
 use tokio::sync::mpsc;
@@ -94,6 +94,8 @@ impl Extension for ShardExtension {
             ..Evidence::default()
         };
         if let Some(router) = self.source.upgrade() {
+            evidence.is_starting_groups =
+                !self.began_empty && !router.has_started_replicas.load(Ordering::Relaxed);
             let routes = router.routes();
             let is_running = |group: &GroupId| routes.replicas.get(group).is_some_and(|it| !it.has_stopped());
             for (group, absences) in routes.absences.iter().filter(|(group, _)| is_running(group)) {

@@ -3,10 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -22,10 +19,10 @@ use super::{
     unreadable,
 };
 use crate::{
-    error::{StartError, WriteError},
+    error::{StartError, WriteError, shortage::is_shortage},
     groups::Groups,
     node::{AnyNode, ImpairmentWatch, Node, NodeBuilder, Untyped},
-    runtime::{Affinity, on_worker, sleep, timeout, until},
+    runtime::{Affinity, Watch, on_worker, sleep, until},
     state_machine::BatchStateMachine,
     storage::{GroupStorage, StorageError},
     types::{GroupId, HardState, LogIndex, NodeId},
@@ -117,18 +114,20 @@ pub(super) async fn report_members(router: Arc<Router>) {
 /// Runs the groups that the map assigns to this node. Stops them when the group of the map stops.
 pub(super) async fn run_replicas(router: Arc<Router>, storage: Arc<dyn GroupStorage>) {
     let mut replicas =
-        Replicas { router: router.clone(), storage, deleted: BTreeSet::new(), must_retry: false.into() };
+        Replicas { router: router.clone(), storage, deleted: BTreeSet::new(), must_retry: Arc::default() };
     loop {
         let map = router.map.get();
-        if let Err(reason) = replicas.follow(&map).await {
-            router.map_node.fail(reason);
+        replicas.must_retry.set(false);
+        match replicas.follow(&map).await {
+            Ok(()) if map.revision == 0 => {}
+            Ok(()) => router.has_started_replicas.store(true, Ordering::Relaxed),
+            Err(reason) => router.map_node.fail(reason),
         }
-        let changed = async {
-            match replicas.must_retry.swap(false, Ordering::Relaxed) {
-                true => timeout(router.runtime(), RETRY_AFTER, router.map_changed(&map)).await.unwrap_or(()),
-                false => router.map_changed(&map).await,
-            }
+        let retry = async {
+            replicas.must_retry.wait_for(|must| *must).await;
+            sleep(router.runtime(), RETRY_AFTER).await;
         };
+        let changed = until(retry, router.map_changed(&map));
         if until(router.map_node.stopped(), changed).await.is_none() {
             break;
         }
@@ -144,8 +143,8 @@ struct Replicas {
     storage: Arc<dyn GroupStorage>,
     /// The former groups whose files this process has already deleted.
     deleted: BTreeSet<GroupId>,
-    /// Whether a replica has not started, because the disk is full or its repair has to wait.
-    must_retry: AtomicBool,
+    /// Whether a replica does not run because of a shortage, or because its repair has to wait.
+    must_retry: Arc<Watch<bool>>,
 }
 
 impl Replicas {
@@ -158,6 +157,14 @@ impl Replicas {
         if router.config.self_repair {
             let elsewhere = map.groups.iter().filter(|(_, group)| !runs_here(group)).map(|(id, _)| id);
             self.storage.protect_replicas(&Vec::from_iter(elsewhere.chain(&map.former_groups).copied()));
+        }
+        // The process outlives a failed group, so no service manager would start that group again.
+        let replicas = router.routes().replicas.clone();
+        for (id, replica) in replicas {
+            if replica.has_stopped() && has_met_shortage(&replica.node).await {
+                router.routes().replicas.remove(&id);
+                router.groups.remove(id).await;
+            }
         }
         let running: BTreeSet<GroupId> = router.routes().replicas.keys().copied().collect();
         let missing = map.groups.iter().filter(|(id, group)| runs_here(group) && !running.contains(id));
@@ -194,13 +201,18 @@ impl Replicas {
                 // The other groups keep running, because the repairs of other nodes may need them.
                 Err(StartError::Storage(StorageError::Waiting(reason))) => {
                     tracing::error!(group = %id, "self-repair: cannot start the group yet: {reason}");
-                    self.must_retry.store(true, Ordering::Relaxed);
+                    self.must_retry.set(true);
                     Ok(())
                 }
                 // A new group needs space on all its members at once, so this must not stop them.
                 Err(StartError::Storage(error)) if error.is_no_space() => {
                     tracing::error!(group = %id, "cannot start the group until there is space: {error}");
-                    self.must_retry.store(true, Ordering::Relaxed);
+                    self.must_retry.set(true);
+                    Ok(())
+                }
+                Err(error) if is_shortage(&error.to_string()) => {
+                    tracing::error!(group = %id, "cannot start the group yet: {error}");
+                    self.must_retry.set(true);
                     Ok(())
                 }
                 started => started.map_err(|error| format!("cannot start group {id}: {error}")),
@@ -256,7 +268,13 @@ impl Replicas {
             routes.absences.insert(id, Absences::unchecked(&router.map.get(), id));
         }
         let (node, watch) = (replica.node.clone(), missing::watch(router.clone(), replica.clone()));
-        let watch = async move { until(node.stopped(), watch).await.unwrap_or(()) };
+        let must_retry = self.must_retry.clone();
+        let watch = async move {
+            until(node.stopped(), watch).await;
+            if has_met_shortage(&node).await {
+                must_retry.set(true);
+            }
+        };
         router.runtime().spawn("missing shards", Affinity::Group(id), Box::pin(watch));
         let watch = unreadable::watch(router.clone(), replica.clone(), impairment);
         router.runtime().spawn("unreadable shards", Affinity::Group(id), Box::pin(watch));
@@ -265,6 +283,11 @@ impl Replicas {
         });
         Ok(())
     }
+}
+
+/// Waits until the node has stopped.
+async fn has_met_shortage(node: &Node<Untyped>) -> bool {
+    node.stopped().await.is_some_and(|reason| is_shortage(&reason))
 }
 
 /// Opens the storage of a group, and returns the builder of its node.

@@ -79,6 +79,8 @@ pub(super) struct Router {
     pub(super) build_version: u32,
     /// Whether this node stops, and [does not let another one go first](super::departure).
     pub(super) is_leaving: AtomicBool,
+    /// Whether this node has read the map, and has tried to start each of its replicas.
+    pub(super) has_started_replicas: AtomicBool,
     routes: Mutex<Routes>,
 }
 
@@ -117,6 +119,7 @@ impl Router {
             peers,
             build_version,
             is_leaving: AtomicBool::new(false),
+            has_started_replicas: AtomicBool::new(false),
             routes: Mutex::default(),
         }
     }

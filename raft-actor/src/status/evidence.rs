@@ -22,6 +22,11 @@ pub struct Evidence {
     /// Whether a sharded node has started without the files of any data group, and has no shard map yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) lacks_data_groups: bool,
+    /// Whether a sharded node has the files of data groups, and has not tried to start all of them yet. This
+    /// is public only for `raft-net-http`.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub is_starting_groups: bool,
     /// The shards of this process's groups that need a backup, because no group has them. This happens only
     /// after a group has lost committed entries.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]

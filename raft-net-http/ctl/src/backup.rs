@@ -16,6 +16,7 @@ use clap::{Arg, ArgMatches, Command};
 use raft_actor::{
     backup::{BackupReader, CHUNK_BYTES, Header},
     entry::SnapshotMeta,
+    internal::sync_shared_directory,
     types::{ClusterId, LogId, NodeId},
 };
 use raft_actor_client::{Operator, Reason, internal::BackupBody};
@@ -234,8 +235,7 @@ fn save(
     let (folder, replaced): (&Path, bool) = (folder_of(&path), path.exists());
     keep_unless_superseded(&path, &header, json).map_err(failed)?;
     part.persist(folder, &path).map_err(failed)?;
-    File::open(folder)
-        .and_then(|folder| folder.sync_all())
+    sync_shared_directory(folder)
         .map_err(|error| failed(error).after("the backup has its name, but a power failure can undo that"))?;
     Ok(Saved { replaced: Some(replaced), ..saved })
 }

@@ -143,3 +143,18 @@ fn a_backup_that_fails_or_is_killed_leaves_nothing_behind() {
         assert_unchanged();
     }
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_share_may_refuse_the_fsync_of_a_directory_but_must_not_fail_it() {
+    let (nodes, directory) = (Nodes::start(1, 0), tempfile::tempdir().unwrap());
+    for (error, succeeds) in [("EINVAL", true), ("EOPNOTSUPP", true), ("EIO", false)] {
+        // The file itself gets an fdatasync.
+        let strace = raft_harness::strace::strace(&format!("fsync:error={error}"));
+        let mut command = Command::new(&strace[0]);
+        command.args(&strace[1..]).arg(env!("CARGO_BIN_EXE_raftctl")).current_dir(&directory);
+        let output = command.args(["--node", &nodes.address(1), "backup", "save", error]).output().unwrap();
+        assert_eq!(output.status.success(), succeeds, "{output:?}");
+        assert_complete(&fs::read(directory.path().join(error)).unwrap());
+    }
+}

@@ -30,6 +30,7 @@ mod sharded_data;
 mod shutdown;
 mod store;
 mod support;
+mod systemd;
 mod testing;
 mod threads;
 mod till;

@@ -7,6 +7,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use raft_actor::internal::sync_shared_directory;
+
 use super::destination::{Destination, Pieces};
 use crate::common::disk_reserve::disk_reserve;
 
@@ -48,7 +50,7 @@ impl Directory {
             return Err(io::Error::new(ErrorKind::AlreadyExists, format!("{} exists", file.display())));
         }
         fs::rename(&self.part, file)?;
-        sync(&self.path)
+        sync_shared_directory(&self.path)
     }
 }
 
@@ -126,15 +128,7 @@ fn check_space(file: &File, bytes: usize) -> io::Result<()> {
 fn create(path: &Path) -> io::Result<()> {
     let missing: usize = path.ancestors().take_while(|it| *it != Path::new("") && !it.exists()).count();
     DirBuilder::new().recursive(true).mode(0o700).create(path)?;
-    path.ancestors().skip(1).take(missing).try_for_each(sync)
-}
-
-/// Some shares refuse the fsync of a directory, and offer nothing in its place.
-fn sync(directory: &Path) -> io::Result<()> {
-    match File::open(directory.join("."))?.sync_all() {
-        Err(error) if [ErrorKind::InvalidInput, ErrorKind::Unsupported].contains(&error.kind()) => Ok(()),
-        synced => synced,
-    }
+    path.ancestors().skip(1).take(missing).try_for_each(sync_shared_directory)
 }
 
 fn remove(file: &Path) -> io::Result<()> {

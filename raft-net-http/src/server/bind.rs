@@ -30,6 +30,8 @@ pub(super) enum ListenError {
          and change all data; set `certs`, listen on 127.0.0.1, or set `insecure` if you trust the network"
     )]
     Insecure { address: String },
+    #[error("cannot start the threads of the HTTP server: {0}")]
+    Threads(#[source] io::Error),
     #[error("cannot receive signals: {0}")]
     Signals(#[source] io::Error),
 }

@@ -7,7 +7,7 @@ use std::{
     process::ExitCode,
 };
 
-use raft_actor::{error::StartError, storage::StorageError};
+use raft_actor::{error::StartError, internal::is_shortage, storage::StorageError};
 use rustix::io::Errno;
 use tracing::level_filters::LevelFilter;
 
@@ -23,12 +23,12 @@ pub const EXIT_FAILED: u8 = 70;
 /// The exit code if the node did not shut down in time, or if the process received a second signal.
 pub const EXIT_FORCED: u8 = 75;
 /// The exit code if the port of the node is in use, its certificate is not valid yet, its disk is too full
-/// for a start, it has too many open files, the bucket with its backup is unavailable, or its repair has to
-/// wait. As after [`EXIT_FORCED`], start the process again.
+/// for a start, it lacks threads, memory or file descriptors, the bucket with its backup is unavailable, or
+/// its repair has to wait. As after [`EXIT_FORCED`], start the process again.
 pub const EXIT_PORT_BUSY: u8 = 75;
 
 /// Reports why a node could not start, and returns the exit code for the process: [`EXIT_FAILED`] for a
-/// failing disk or a corrupt file, [`EXIT_PORT_BUSY`] for a port in use, a full disk, a certificate that is
+/// failing disk or a corrupt file, [`EXIT_PORT_BUSY`] for a port in use, a shortage, a certificate that is
 /// not valid yet or [`StorageError::Waiting`], and [`EXIT_REFUSED`] for everything else.
 pub fn cannot_start(error: impl Into<Box<dyn Error>>) -> ExitCode {
     let error = error.into();
@@ -47,14 +47,14 @@ pub fn cannot_start(error: impl Into<Box<dyn Error>>) -> ExitCode {
         Some(StorageError::Waiting(_)) => ExitCode::from(EXIT_PORT_BUSY),
         Some(error @ StorageError::Io { .. }) => code_for_failure(&error.to_string()),
         Some(StorageError::Corrupt { .. }) => ExitCode::from(EXIT_FAILED),
+        _ if is_shortage(&error.to_string()) => ExitCode::from(EXIT_PORT_BUSY),
         _ => ExitCode::from(code_for_refusal(&error.to_string())),
     }
 }
 
-/// A lack of file descriptors casts no doubt on the files. A node that has stopped reports only a text.
+/// The application's server can also fail, for example because its port is in use.
 pub(super) fn code_for_failure(reason: &str) -> ExitCode {
-    let is_named = |number: Errno| reason.contains(&io::Error::from(number).to_string());
-    let is_temporary = is_named(Errno::MFILE) || is_named(Errno::NFILE);
+    let is_temporary = is_shortage(reason) || reason.contains(&io::Error::from(Errno::ADDRINUSE).to_string());
     ExitCode::from(if is_temporary { EXIT_PORT_BUSY } else { EXIT_FAILED })
 }
 

@@ -14,12 +14,14 @@ use actix_web::{
     rt::net::TcpStream,
     web,
 };
+use futures_util::future::poll_immediate;
 use raft_actor::{
     config::Config,
     internal::ProblemKind,
     runtime::{BoxFuture, use_batch_scheduling},
     types::NodeId,
 };
+use tokio::sync::oneshot;
 
 use super::{
     admission::{Admission, admit},
@@ -64,6 +66,7 @@ pub struct Listen {
     pub(crate) restores: bool,
     pub(crate) next_start: Option<Arc<dyn NextStart>>,
     skips_panics: bool,
+    notifies_systemd: bool,
     /// Set if a server of the application listens on `address`.
     pub(super) mounted: Option<Arc<Drain>>,
 }
@@ -90,6 +93,7 @@ impl Listen {
             restores: false,
             next_start: None,
             skips_panics: false,
+            notifies_systemd: true,
             mounted: None,
         }
     }
@@ -135,13 +139,15 @@ impl Listen {
 
     /// Takes `drain_period`, `idle_timeout`, `request_timeout` and `shutdown_timeout` from the configuration
     /// of the node. Also accepts frames from peers that are large enough for its commands, saves the backups
-    /// that `backup_to` asks for, and lets nodes join with `self_repair`. Default: [`Config::default`].
+    /// that `backup_to` asks for, lets nodes join with `self_repair`, and follows `notify_systemd`. Default:
+    /// [`Config::default`].
     pub fn with_config(mut self, config: &Config) -> Listen {
         self.timeouts = Timeouts::of(config);
         self.frame_bytes_min = FrameLimits::bytes_beyond_default(config).unwrap_or(0);
         self.backups = Schedule::of(config);
         self.self_repair = config.self_repair && !config.drill;
         self.skips_panics = config.skip_panics == Some(true);
+        self.notifies_systemd = config.notify_systemd;
         self
     }
 
@@ -245,6 +251,7 @@ pub(super) struct Servers {
     pub(super) drain: Arc<Drain>,
     pub(super) timeouts: Timeouts,
     pub(super) other: Option<Running>,
+    pub(super) notifies_systemd: bool,
 }
 
 fn start_boxed(node: NodeId, endpoint: Endpoint, listen: Listen, routes: Routes) -> Starting {
@@ -259,6 +266,9 @@ async fn bind_and_start(
 ) -> Result<Servers, ListenError> {
     connections::raise_open_files_limit();
     let (for_clients, for_peers) = listen.bind().await?;
+    if let Some(listener) = for_peers.as_ref().or(for_clients.as_ref()) {
+        report_peer_port(listen.peer_address.as_ref().unwrap_or(&listen.address), listener);
+    }
     if let Some((join, node)) =
         listen.join.clone().zip(endpoint.joinable.as_ref().and_then(|it| it.main_group()))
     {
@@ -299,12 +309,39 @@ async fn bind_and_start(
     }
     let handles = servers.iter().map(Server::handle).collect();
     for server in servers {
-        // Unlike the `spawn` of actix, this also works on a plain tokio runtime.
-        tokio::spawn(server);
+        spawn(server).await.map_err(ListenError::Threads)?;
     }
     let scheme = if listen.tls.is_some() { "https" } else { "http" };
     report(&format!("node {node} is ready at {scheme}://{address}"));
-    Ok(Servers { handles, drain, timeouts: listen.timeouts, other: None })
+    Ok(Servers {
+        handles,
+        drain,
+        timeouts: listen.timeouts,
+        other: None,
+        notifies_systemd: listen.notifies_systemd,
+    })
+}
+
+/// A name can resolve to an address that no other machine reaches. Debian maps a machine's own name to one.
+fn report_peer_port(address: &str, listener: &TcpListener) {
+    if let Some(bound) = listener.local_addr().ok().filter(|bound| bound.to_string() != address) {
+        let reach: &str = if bound.ip().is_loopback() { ", which only this machine can reach" } else { "" };
+        report(&format!("listening for other nodes on {address}, that is {bound}{reach}"));
+    }
+}
+
+/// Runs a server in a task. Its first poll starts its threads, and can fail or panic.
+async fn spawn(mut server: Server) -> io::Result<()> {
+    let (reply, started) = oneshot::channel();
+    // Unlike the `spawn` of actix, this also works on a plain tokio runtime.
+    let task = tokio::spawn(async move {
+        if let Some(ended) = poll_immediate(&mut server).await {
+            return ended;
+        }
+        let _ = reply.send(());
+        server.await
+    });
+    if started.await.is_ok() { Ok(()) } else { task.await? }
 }
 
 /// Starts one server, with or without TLS.

@@ -16,6 +16,7 @@ pub(crate) mod panics;
 pub(crate) mod resources;
 pub mod run;
 mod signals;
+mod systemd;
 mod timeouts;
 #[cfg(feature = "tls")]
 mod tls;

@@ -9,10 +9,11 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     bind::ListenError,
-    exit::{code_for_failure, report, report_error, report_warning},
+    exit::{code_for_failure, report, report_error},
     listen::{Servers, Starting, start_servers},
     other_server::Running,
     signals::StopSignals,
+    systemd::notify_after_replay,
 };
 pub use super::{
     exit::{EXIT_FAILED, EXIT_FORCED, EXIT_PORT_BUSY, EXIT_REFUSED, cannot_start},
@@ -34,7 +35,7 @@ const PAUSE_DELAY: Duration = Duration::from_millis(20);
 /// [`EXIT_REFUSED`], [`EXIT_PORT_BUSY`] or [`EXIT_FAILED`]. SIGHUP reloads the certificates and the tokens.
 ///
 /// If the name of an address does not resolve, or no network interface has the address, this function waits.
-/// Once the node listens, it notifies systemd, for a unit with `Type=notify`.
+/// Once the node listens and has replayed its own log, it notifies systemd, for a unit with `Type=notify`.
 ///
 /// `routes` adds the routes of the application. The routes for other nodes and a [`RequestGuard`] are added
 /// automatically, and the limits in [`connections`] apply. Beyond them, clients get status 503, but peers and
@@ -88,13 +89,17 @@ async fn serve(node: &impl Served, start: Starting) -> Result<ExitCode, ListenEr
     let mut servers: Option<Servers> = None;
     let serving = async {
         let started = servers.insert(start.await?);
-        if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
-            report_warning(&format!("cannot tell the service manager that the node has started: {error}"));
-        }
-        match &started.other {
+        let notifying = async {
+            if started.notifies_systemd {
+                notify_after_replay(node.served_nodes()).await;
+            }
+            pending::<()>().await;
+        };
+        tokio::select! {
+            biased;
             // The shutdown reports its error.
-            Some(other) => _ = other.ended().await,
-            None => pending().await,
+            Some(_) = OptionFuture::from(started.other.as_ref().map(Running::ended)) => {}
+            () = notifying => {}
         }
         Ok::<(), ListenError>(())
     };
@@ -192,7 +197,7 @@ async fn drain(Servers { drain, timeouts, other, .. }: &Servers) {
     let _ = timeout(timeouts.requests, join(drain.end(), other)).await;
 }
 
-async fn stop(Servers { handles, drain, timeouts, other }: &Servers) -> ShutdownOutcome {
+async fn stop(Servers { handles, drain, timeouts, other, .. }: &Servers) -> ShutdownOutcome {
     drain.event_streams.end();
     let stopped = async {
         // actix stops its workers and its acceptor at once, and logs an error for a connection in between.

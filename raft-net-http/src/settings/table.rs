@@ -46,6 +46,7 @@ const ADDED: &[&str] = &[
     "idle_timeout_ms",
     "interrupt_leader_tasks",
     "large_state_bytes",
+    "notify_systemd",
     "public_certs",
     "self_repair",
     "skip_panics",
@@ -219,6 +220,9 @@ table! {
     new("client_batches", "true") => client_batches: values.flag(name),
         "Accept requests with several writes or queries. Turn it off if a proxy or middleware checks,\n\
          limits or logs each call. Rust clients then send single requests.";
+    new("notify_systemd", "true") => notify_systemd: values.flag(name),
+        "In a unit with Type=notify, extend the start timeout while the node replays its log, and then\n\
+         report that it is ready. Turn it off if the program notifies systemd itself.";
     new("lease_reads", "false") => lease_reads: values.flag(name),
         "Let the leader answer lease reads without contacting the other nodes. This is safe only if the\n\
          clocks of all nodes run at nearly the same speed. Use the same value, and the same\n\

@@ -3,6 +3,7 @@
 #include <dlfcn.h>
 #include <errno.h>
 #include <netdb.h>
+#include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -60,4 +61,17 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
     if (clock == CLOCK_REALTIME && exists("fast-clock")) now->tv_sec += 3600;
     errno = error;
     return result;
+}
+
+int pthread_create(pthread_t *thread, const pthread_attr_t *options, void *(*run)(void *), void *argument) {
+    __typeof__(pthread_create) *real = dlsym(RTLD_NEXT, "pthread_create");
+    static int started;
+    char path[4096];
+    int limit = -1;
+    FILE *file = fopen(path_of("threads", path), "re");
+    if (file && fscanf(file, "%d", &limit) != 1) limit = -1;
+    if (file) fclose(file);
+    if (limit >= 0 && __atomic_load_n(&started, __ATOMIC_SEQ_CST) >= limit) return EAGAIN;
+    __atomic_add_fetch(&started, 1, __ATOMIC_SEQ_CST);
+    return real(thread, options, run, argument);
 }

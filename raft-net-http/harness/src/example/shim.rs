@@ -1,5 +1,5 @@
-//! Loads `shim.c` into a node, to simulate DNS, a late network interface, a wrong clock, and actors that
-//! hang.
+//! Loads `shim.c` into a node, to simulate DNS, a late network interface, a wrong clock, a lack of
+//! threads, and actors that hang.
 
 use std::{fs, path::PathBuf, process::Command, time::Duration};
 
@@ -51,6 +51,15 @@ impl Shim {
 
     pub fn correct_clock(&self) {
         fs::remove_file(self.0.join("fast-clock")).unwrap();
+    }
+
+    /// Refuses new threads once the process has started `count`, including those that have ended.
+    pub fn limit_threads(&self, count: usize) {
+        fs::write(self.0.join("threads"), count.to_string()).unwrap();
+    }
+
+    pub fn allow_threads(&self) {
+        fs::remove_file(self.0.join("threads")).unwrap();
     }
 
     /// Blocks the actors of node 1 for good.

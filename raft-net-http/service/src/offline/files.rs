@@ -8,6 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use raft_actor::internal::sync_shared_directory;
 use rustix::fs::{AtFlags, CWD, linkat};
 use tempfile::NamedTempFile;
 
@@ -124,7 +125,7 @@ impl Output {
                 copy.as_file().sync_all()?;
                 copy.persist_noclobber(path)?;
             }
-            File::open(folder)?.sync_all()
+            sync_shared_directory(folder)
         };
         Ok(publish().map_err(cannot_write(path))?)
     }

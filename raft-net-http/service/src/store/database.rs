@@ -1,7 +1,6 @@
 //! The redb database: its tables, the checksums of its rows, and its commits.
 
 use std::{
-    io,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -19,7 +18,7 @@ use redb::{
 
 use super::{
     capacities::{CAPACITIES_KEY, Capacities},
-    error::StoreError,
+    error::{StoreError, failed_flush},
     file::StoreFile,
     health::Health,
     size::{Change, Size},
@@ -271,7 +270,7 @@ impl Database {
     /// Flushes from another thread. Commands wait only for what the first fsync has left.
     pub(super) fn flush_concurrently(&self) -> Result<(), StoreError> {
         let file = &self.handles()?.for_sync;
-        self.health.guard(|| Ok(file.sync_data().map_err(io::Error::other)?))?;
+        self.health.guard(|| Ok(file.sync_data().map_err(failed_flush)?))?;
         self.flush()
     }
 

@@ -50,6 +50,11 @@ impl StoreError {
     }
 }
 
+/// A failed fsync must pass neither for a full disk nor for another shortage.
+pub(super) fn failed_flush(error: io::Error) -> io::Error {
+    io::Error::other(format!("cannot flush it: {error}"))
+}
+
 pub(super) fn is_no_space(kind: io::ErrorKind) -> bool {
     matches!(kind, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

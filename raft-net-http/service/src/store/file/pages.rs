@@ -6,6 +6,7 @@ use std::{io, sync::Arc};
 use raft_storage_file::disk::DiskFile;
 
 use super::checksums::{Checksums, Facts, PAGE_BYTES};
+use crate::store::error::failed_flush;
 
 #[derive(Debug)]
 pub(super) struct Pages {
@@ -110,12 +111,12 @@ impl Pages {
             // An incomplete table must not outlive a crash.
             if !self.is_learning {
                 self.checksums.save([&self.header, header], facts)?;
-                self.checksums.sync().map_err(io::Error::other)?;
+                self.checksums.sync().map_err(failed_flush)?;
             }
             self.file.write_at(0, header)?;
             self.header = self.new_header.take().unwrap_or_default();
         }
-        self.file.sync_data().map_err(io::Error::other)
+        self.file.sync_data().map_err(failed_flush)
     }
 }
 
