@@ -162,7 +162,7 @@ impl Router {
     }
 
     fn encode_reply(&self, encoding: Encoding, group: GroupId, outcome: Outcome) -> Option<Bytes> {
-        let leader: Option<NodeId> = self.routes().leaders.get(&group).copied();
+        let leader: Option<NodeId> = self.routes().leader(group);
         let reply = |outcome: Outcome| self.application.encode_reply(encoding, (leader, outcome));
         let is_write: bool = matches!(outcome, Ok(Reply::Output(_)));
         let reason = match reply(outcome) {

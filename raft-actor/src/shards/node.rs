@@ -212,7 +212,13 @@ impl<S: Sharded> ShardedNode<S> {
     /// Returns the leader of a shard's group, as far as this node knows. Requests are fastest there.
     pub fn leader_of(&self, shard: ShardId) -> Option<NodeId> {
         let group = self.0.map.get().placement(shard).ok()?.group;
-        self.0.routes().leaders.get(&group).copied()
+        self.0.routes().leader(group)
+    }
+
+    /// Returns the shards whose groups this node leads. This is public only for `raft-net-http`.
+    #[doc(hidden)]
+    pub fn led_shards(&self) -> Vec<ShardId> {
+        self.0.led_shards()
     }
 
     /// Returns the shard map, including every change that succeeded before this call.

@@ -139,9 +139,14 @@ impl Peers {
 
     pub(super) fn is_unresponsive(&self, node: NodeId) -> bool {
         let now = self.groups.runtime().now();
-        let mut state = self.lock();
-        state.silent_since.retain(|_, since| now.since(*since) < AVOID_MAX);
-        state.silent_since.get(&node).is_some_and(|since| now.since(*since) > SILENCE_MAX)
+        self.lock().silent_since.retain(|_, since| now.since(*since) < AVOID_MAX);
+        self.is_silent(node, SILENCE_MAX)
+    }
+
+    /// Returns whether a node has owed a reply for longer than `duration`, and has sent none since.
+    pub(super) fn is_silent(&self, node: NodeId, duration: Duration) -> bool {
+        let now = self.groups.runtime().now();
+        self.lock().silent_since.get(&node).is_some_and(|since| now.since(*since) > duration)
     }
 
     pub(super) fn stopping_since(&self, node: NodeId) -> Option<Time> {

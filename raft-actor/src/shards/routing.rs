@@ -31,7 +31,7 @@ use crate::{
     error::{ReadError, WriteError, wording::NO_MEMBER},
     groups::Groups,
     node::{AnyNode, Node},
-    runtime::{Backoff, SharedRuntime, Watch, on_worker, sleep, timeout},
+    runtime::{Backoff, SharedRuntime, Watch, on_worker, sleep, timeout, until},
     sessions::SessionCommand,
     state_machine::{Allowance, guarded},
     types::{GroupId, NodeId, ShardId},
@@ -99,6 +99,16 @@ pub(super) struct Routes {
     pub(super) trials: Trials,
     pub(super) copies: Copies,
     pub(super) arrivals: Arrivals,
+    /// Of the requests that wait for a group's leader, only the holder of its lock probes the members.
+    pub(super) searches: BTreeMap<GroupId, Arc<tokio::sync::Mutex<()>>>,
+}
+
+impl Routes {
+    /// A local replica learns of a new leader before `leaders` does.
+    pub(super) fn leader(&self, group: GroupId) -> Option<NodeId> {
+        let own = self.replicas.get(&group).and_then(|replica| replica.last_known_leader());
+        own.or_else(|| self.leaders.get(&group).copied())
+    }
 }
 
 impl Router {
@@ -162,6 +172,13 @@ impl Router {
         Some((map.shard_count(), self.routes().replicas.get(&placement.group)?.clone()))
     }
 
+    pub(super) fn led_shards(&self) -> Vec<ShardId> {
+        let (map, routes) = (self.map.get(), self.routes());
+        let leader = |group| routes.replicas.get(&group)?.last_known_leader();
+        let led = map.placements().filter(|(_, it)| leader(it.group) == Some(self.groups.id()));
+        led.map(|(shard, _)| shard).collect()
+    }
+
     /// Sends a request to the group that serves the shard. Repeats it only if it certainly had no effect.
     pub(super) async fn send_to_shard(&self, shard: ShardId, request: Request) -> Outcome {
         let runtime = self.runtime();
@@ -221,7 +238,7 @@ impl Router {
             outcome => return outcome,
         };
         for node in self.other_members(group) {
-            match self.send_to_other(node, target, request.clone()).await {
+            match Box::pin(self.send_to_member(node, target, request.clone())).await {
                 // The reason of a member helps more than the failure to connect to another one.
                 Ok(Err(reason @ WriteError::Unreachable { .. })) => error = error.or(Some(reason)),
                 Ok(Err(WriteError::Stopped)) | Err(WriteError::Stopped | WriteError::Unreachable { .. }) => {}
@@ -231,6 +248,54 @@ impl Router {
         Err(error.unwrap_or_else(|| {
             unreachable(format!("no node of group {group} is available; start a majority of its members"))
         }))
+    }
+
+    /// Gives up on a client's request if `node` has frozen as the leader, and has a successor.
+    async fn send_to_member(&self, node: NodeId, target: Target, request: Request) -> Replied {
+        let group = target.owner.group;
+        let is_leader = self.routes().leaders.get(&group) == Some(&node);
+        let error = match request {
+            Request::Write(_) if is_leader => WriteError::Unknown,
+            Request::Query(..) if is_leader => unreachable(format!("node {node} does not respond")),
+            _ => return self.send_to_other(node, target, request).await,
+        };
+        let replied = until(self.await_successor(node, group), self.send_to_other(node, target, request));
+        replied.await.unwrap_or(Err(error))
+    }
+
+    /// Returns once another member leads, and `node` has been silent for an election timeout. A follower
+    /// gives up on its forwarded writes by the same rule.
+    async fn await_successor(&self, node: NodeId, group: GroupId) {
+        let (runtime, silence) = (self.runtime(), self.config.election_timeout_min);
+        sleep(runtime, silence / 2).await;
+        let search = self.routes().searches.entry(group).or_default().clone();
+        let _turn = search.lock().await;
+        let leads = |member| async move {
+            let reply = self.forward(member, Target::NODE, Request::Leads(group)).await;
+            matches!(reply, Ok(Ok(Reply::Leads(true))))
+        };
+        // A leader that is busy with a slow command still replies to these.
+        let probes = async {
+            loop {
+                leads(node).await;
+                sleep(runtime, silence / 2).await;
+            }
+        };
+        let is_replaced = || self.routes().leaders.get(&group).is_some_and(|leader| *leader != node);
+        let found = async {
+            while !(self.peers.is_silent(node, silence) && is_replaced()) {
+                sleep(runtime, self.config.heartbeat_interval / 2).await;
+                for other in self.other_members(group).into_iter().filter(|other| *other != node) {
+                    if self.peers.is_silent(node, silence)
+                        && timeout(runtime, silence, leads(other)).await == Some(true)
+                    {
+                        self.set_leader(group, Some(other));
+                        break;
+                    }
+                }
+            }
+        };
+        until(probes, found).await;
     }
 
     /// Returns this node's replica if the request would wait for its housekeeping, but the leader can answer.

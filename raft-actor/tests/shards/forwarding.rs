@@ -1,10 +1,19 @@
-//! A node outside of a group forwards a command to a member with another release.
+//! A node outside of a group forwards a command to a member that has another release, is slow, or freezes.
 
-use raft_actor::{NodeId, WriteError, message::Message, shards::shard_of};
+use std::time::Duration;
+
+use futures_util::future::join;
+use raft_actor::{
+    GroupId, NodeId, ShardId, WriteError,
+    message::Message,
+    runtime::timeout,
+    shards::{MapChange, shard_of},
+};
 
 use super::{
-    cluster::{Cluster, SHARDS},
-    releases::{Counter, V1, V2, imitate_last_release, restart, start},
+    cluster::{self, Cluster, SHARDS},
+    counters::Command::Increment,
+    releases::{Counter, V1, V2, imitate_last_release, key_in, restart, start},
 };
 use crate::support::simulate;
 
@@ -88,5 +97,41 @@ fn a_node_without_replicas_learns_the_version_before_it_writes_to_the_last_relea
         cluster.sleep(1000).await;
         let (_, node) = cluster.restart_as::<Counter<V2>>(NodeId(5)).await;
         assert_eq!(node.write(with_limit(Some(1))).await, Ok(1));
+    });
+}
+
+/// Returns the leader of shard 0, and a node outside of its group that has forwarded one write to it.
+async fn leader_and_outsider(cluster: &Cluster) -> (NodeId, NodeId) {
+    cluster.change(cluster::join(3, &[1, 2, 3])).await;
+    cluster.change(MapChange::Move { shard: ShardId(0), to: GroupId(3) }).await;
+    cluster.sleep(5000).await;
+    let ((leader, _), outsider) = (cluster.leader(GroupId(3)).await.unwrap(), NodeId(5));
+    assert_eq!(cluster.node(outsider.0).write(Increment(key_in(0))).await, Ok(1));
+    (leader.id, outsider)
+}
+
+#[test]
+fn forwarded_requests_leave_a_frozen_leader_once_it_has_a_successor() {
+    simulate(1, async |simulator| {
+        let (cluster, key) = (Cluster::start(&simulator).await, key_in(0));
+        let (leader, outsider) = leader_and_outsider(&cluster).await;
+        let node = cluster.node(outsider.0);
+        cluster.machines[&leader].tasks.pause();
+        let calls = async {
+            let (written, read) = join(node.write(Increment(key)), node.query(Some(key))).await;
+            (written, read.map(|it| it.value(key)), node.write(Increment(key)).await)
+        };
+        let results = timeout(&cluster.runtime, Duration::from_millis(700), calls).await;
+        assert_eq!(results, Some((Err(WriteError::Unknown), Ok(1), Ok(2))));
+    });
+}
+
+#[test]
+fn a_forwarded_write_waits_for_a_slow_leader() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::start(&simulator).await;
+        let (leader, outsider) = leader_and_outsider(&cluster).await;
+        cluster.network.slow(leader, outsider, Duration::from_secs(4));
+        assert_eq!(cluster.node(outsider.0).write(Increment(key_in(0))).await, Ok(2));
     });
 }

@@ -56,8 +56,14 @@ async fn proxy(node: u64, target: String, frozen: watch::Receiver<u64>) -> Strin
     address
 }
 
+/// No attempt times out before its call.
+fn one_attempt() -> ClientConfig {
+    let mut config = ClientConfig::default().with_deadline(TIMEOUT);
+    config.attempt_timeout = TIMEOUT;
+    config
+}
+
 impl Site {
-    /// No attempt times out before its write.
     async fn start() -> Site {
         let (receiver, frozen) = (Arc::<AtomicU64>::default(), watch::Sender::new(0));
         let refusal = Arc::<OnceLock<ErrorKind>>::default();
@@ -65,7 +71,7 @@ impl Site {
         let cluster = Cluster::start(async move |settings| {
             let (id, (receiver, refusal)) = (settings.node_id.0, shared.clone());
             let raft = Service::builder(Counters::default()).settings(patient(settings)).start().await?;
-            let raft = raft.with_command_check(move |_, _| {
+            let raft = raft.with_queries().with_command_check(move |_, _| {
                 receiver.store(id, Relaxed);
                 match refusal.get().filter(|_| id == 3) {
                     Some(kind) => Err(ApiError::new(*kind, "not here").into()),
@@ -80,10 +86,8 @@ impl Site {
         for node in [1, 2].repeat(8).into_iter().chain([3]) {
             addresses.push(proxy(node, cluster.address(node), frozen.subscribe()).await);
         }
-        let mut config = ClientConfig::default().with_deadline(TIMEOUT);
-        config.attempt_timeout = TIMEOUT;
         Site {
-            client: connect(addresses, config).await.unwrap(),
+            client: connect(addresses, one_attempt()).await.unwrap(),
             cluster,
             receiver,
             frozen,
@@ -131,6 +135,59 @@ async fn a_write_leaves_a_frozen_node_for_the_next_leader_before_its_timeout() {
     site.frozen.send_replace(3);
     site.lead(2);
     assert_ne!(site.write().await, 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queries_and_new_sessions_leave_a_frozen_node_before_their_timeout() {
+    let mut site = Site::start().await;
+    site.lead(1);
+    site.write().await;
+    let mut addresses = Vec::new();
+    for node in 1..=3 {
+        addresses.push(proxy(node, site.cluster.address(node), site.frozen.subscribe()).await);
+    }
+    let reader: Client<Counters> = connect(&addresses, one_attempt()).await.unwrap();
+    site.frozen.send_replace(1);
+    site.lead(3);
+    for _ in 0..3 {
+        assert_eq!(reader.query("a".to_owned()).await.unwrap(), Some(1));
+    }
+    connect::<Counters>(&addresses, one_attempt()).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_calls_of_a_sharded_client_leave_a_frozen_leader_before_their_timeout() {
+    let cluster = Cluster::start(async move |settings| {
+        let builder = ShardedService::<Counters>::builder().shards(4).initial_groups(1);
+        let raft = builder.settings(patient(settings)).start().await?;
+        tokio::spawn(raft.clone().serve(|_| ()));
+        Ok(raft)
+    });
+    let (frozen, mut addresses) = (watch::Sender::new(0), Vec::new());
+    for node in 1..=3 {
+        addresses.push(proxy(node, cluster.address(node), frozen.subscribe()).await);
+    }
+    let lead = |node: u64| {
+        let operator = Operator::new([cluster.address(node)], TIMEOUT).with_group(GroupId(1));
+        let node = Some(NodeId(node));
+        eventually(|| {
+            (operator.move_leader(node).is_ok() || operator.cluster().ok()?.leader == node).then_some(())
+        });
+    };
+    lead(1);
+    let client = connect_sharded::<Counters>(addresses, one_attempt()).await.unwrap();
+    for count in 1..=3 {
+        assert_eq!(client.write(add("a", 1)).await.unwrap(), count);
+        assert_eq!(client.query("a".to_owned()).await.unwrap(), Some(count));
+    }
+    frozen.send_replace(1);
+    lead(3);
+    let (written, read) = tokio::join!(client.write(add("a", 1)), client.query("a".to_owned()));
+    assert!(matches!((&written, &read), (Ok(4), Ok(Some(3 | 4)))), "{written:?} {read:?}");
+    // The other shards have no session yet.
+    for key in ["b", "c", "d", "e", "f", "g", "h"] {
+        assert_eq!(client.write(add(key, 1)).await.unwrap(), 1);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -12,16 +12,16 @@ use raft_actor_protocol::{
     ApiError,
     error::ErrorKind,
     requests::{
-        CLUSTER_HEADER, FIND_SHARD_PATH, GIVE_UP_PATH, INSTALL_SHARD_PATH, LEADER_HEADER, OPEN_SHARD_PATH,
-        SESSION_PATH, SHARD_COUNT_PATH, SHARD_HEADER, SHARDS_PATH,
+        CLUSTER_HEADER, FIND_SHARD_PATH, GIVE_UP_PATH, INSTALL_SHARD_PATH, IS_LEADER_PATH, LEADER_HEADER,
+        OPEN_SHARD_PATH, SESSION_PATH, SHARD_COUNT_PATH, SHARD_HEADER, SHARDS_PATH,
     },
 };
 use serde::Deserialize;
 
 use super::{
-    Answer, Body, Call, CommandCheck, Failure, Format, LimitsMax, Replied, Reply, Routes, check, checked,
-    encode_answer, encode_output, handler, header, invalid, open_request, operation, output_of, query_answer,
-    session_answer, submit_keyed_to_shard,
+    Answer, Body, Call, CommandCheck, Failure, Format, LimitsMax, Replied, Reply, Routes, check,
+    check_cluster, checked, encode_answer, encode_output, handler, header, invalid, open_request, operation,
+    output_of, query_answer, session_answer, submit_keyed_to_shard,
 };
 use crate::{Endpoint, RequestGuard};
 
@@ -86,6 +86,7 @@ impl<S: Sharded> ShardApi<S> {
             let write = operation(shared.clone(), write::<S>);
             let query = operation(shared.clone(), query::<S>);
             routes.calls(shared.cluster_id, &clients, Arc::new(move |_| Ok(batches)), None, write, query);
+            routes.get(IS_LEADER_PATH, &clients, handler(shared.clone(), led_shards::<S>));
             routes.post(SESSION_PATH, &clients, handler((shared, limits_max), open_session::<S>));
             map_routes(config);
         }
@@ -187,6 +188,11 @@ async fn count<S: Sharded>(shared: Data<S>, request: HttpRequest, _: Body) -> An
     Ok(response)
 }
 
+async fn led_shards<S: Sharded>(shared: Data<S>, request: HttpRequest, _: Body) -> Answer {
+    check_cluster(&request, shared.cluster_id, shared.node.id())?;
+    shards_answer(shared.node.led_shards())
+}
+
 async fn find<S: Sharded>(shared: Data<S>, request: HttpRequest, body: Body) -> Answer {
     let (format, _) = shared.check(&request)?;
     query_answer(format, Ok(shared.shard_of(&format.decode(&request, body)?).await?))
@@ -242,6 +248,10 @@ fn decode_group(format: Format, request: &HttpRequest, body: Body) -> Result<Gro
 
 fn decode_opening(format: Format, request: &HttpRequest, body: Body) -> Result<(ShardId, u32, u32), Failure> {
     format.decode(request, body)
+}
+
+fn shards_answer(shards: Vec<ShardId>) -> Answer {
+    query_answer(Format::Json, Ok(shards))
 }
 
 fn map_answer(map: Result<ShardMap, ReadError>) -> Answer {

@@ -13,13 +13,12 @@ use raft_actor::{
     runtime::BoxFuture,
     sessions::{SessionCommand, SessionOutput},
 };
-use tokio::time::timeout;
 
 use super::{
     Body, Failure, RemoteNode,
     avoidance::Cause,
     decode,
-    leader::{LeaderSearch, SILENCE},
+    leader::{Interrupted, LeaderSearch},
     write_failure,
 };
 use crate::{
@@ -44,30 +43,37 @@ impl RemoteConnection {
         RemoteConnection { node: search.nodes[position].for_shard(shard), position, search: search.clone() }
     }
 
+    /// Returns the position and the node for a call to `position`, or to its successor if it has one.
+    fn target(&self, position: usize) -> (usize, &RemoteNode) {
+        let position = self.search.successor(position, self.node.shard).unwrap_or(position);
+        if position == self.position {
+            return (position, &self.node);
+        }
+        let node = &self.search.nodes[position];
+        if self.node.shard.is_some() {
+            // So the client moves this shard to the successor's connection.
+            self.node.leader.store(node.node.load(Relaxed), Relaxed);
+        }
+        (position, node)
+    }
+
     /// Sends a write once: to the leader if the search has found it, and otherwise to this node. Also returns
-    /// whether it went to another node.
+    /// whether it went to another node, or the next attempt will.
     async fn send<S: BatchStateMachine>(
         &self,
         headers: Headers,
         body: Body,
-        mut time_left: Duration,
+        time: Duration,
     ) -> (WriteAnswer<S>, bool) {
-        let route = self.search.route();
-        let position = route.position.unwrap_or(self.position);
-        let node = route.position.map_or(&self.node, |leader| &self.search.nodes[leader]);
-        let mut call = pin!(node.call(WRITE_PATH, headers, body));
-        let response = loop {
-            if let Ok(response) = timeout(time_left.min(SILENCE), &mut call).await {
-                break response;
-            }
-            time_left = time_left.saturating_sub(SILENCE);
-            if time_left.is_zero() {
+        let (position, node) = self.target(self.search.route().unwrap_or(self.position));
+        let call = pin!(node.call(WRITE_PATH, headers, body));
+        let response = match self.search.wait((position, self.node.shard), time, call).await {
+            Ok(response) => response,
+            Err(Interrupted::TimedOut) => {
                 node.avoidance.begin(Cause::HoldsWrites);
-                break Err(Failure::Broken);
+                Err(Failure::Broken)
             }
-            if node.shard.is_none() && self.search.is_replaced(position, route) {
-                break Err(Failure::Broken);
-            }
+            Err(Interrupted::Replaced) => return (Err(WriteError::Unknown), true),
         };
         let answer = match response.and_then(|body| decode(S::ENCODING, &body)) {
             // Another process may have taken the address. Only this node's refusal is final.
@@ -84,6 +90,11 @@ impl RemoteConnection {
         }
         match answer {
             Ok(_) | Err(WriteError::Rejected { .. }) => self.search.follow_hint(),
+            // A follower gives up on a forwarded write when there is a new leader.
+            Err(WriteError::Unknown) => {
+                self.search.forget(position);
+                self.search.follow_hint();
+            }
             Err(_) => self.search.forget(position),
         }
         (answer, position != self.position)
@@ -139,7 +150,11 @@ impl<S: BatchStateMachine> Connection<S> for RemoteConnection {
     async fn write(&self, command: SessionCommand<S::Command>) -> WriteAnswer<S> {
         match self.encode::<S>(&command) {
             Ok((headers, body)) => self.send::<S>(headers, body, Duration::MAX).await.0,
-            Err(request) => self.node.open(request).await,
+            Err(request) => {
+                let open = pin!(self.node.open(request));
+                let opened = self.search.wait((self.position, self.node.shard), Duration::MAX, open).await;
+                opened.unwrap_or(Err(WriteError::Unknown))
+            }
         }
     }
 
@@ -156,8 +171,13 @@ impl<S: BatchStateMachine> Connection<S> for RemoteConnection {
     where
         S: Queries,
     {
-        let headers = Headers { consistency: Some(consistency), ..self.node.headers() };
-        let query = Body::new(S::ENCODING, &query);
-        self.node.read(QUERY_PATH, headers, query).await
+        loop {
+            let headers = Headers { consistency: Some(consistency), ..self.node.headers() };
+            let (body, (position, node)) = (Body::new(S::ENCODING, &query), self.target(self.position));
+            let read = pin!(node.read(QUERY_PATH, headers, body));
+            if let Ok(answer) = self.search.wait((position, self.node.shard), Duration::MAX, read).await {
+                return answer;
+            }
+        }
     }
 }
