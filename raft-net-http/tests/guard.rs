@@ -129,6 +129,22 @@ fn an_incomplete_body_times_out() {
 }
 
 #[test]
+fn by_default_only_a_body_without_progress_times_out() {
+    let server = start(guard());
+    let head = format!("{POST}connection: close\r\ncontent-length: {}\r\n\r\n", 12 * 100_000);
+    let (mut steady, mut dripping) = (send(&server, &head), send(&server, &head));
+    for second in 0..12 {
+        thread::sleep(Duration::from_secs(1));
+        steady.write_all(&[b' '; 100_000]).unwrap();
+        if second < 5 {
+            dripping.write_all(b" ").unwrap();
+        }
+    }
+    assert!(answer(steady).ends_with("\r\n1200000"));
+    assert!(answer(dripping).starts_with("HTTP/1.1 408"));
+}
+
+#[test]
 fn unfinished_bodies_share_a_limited_amount_of_memory() {
     let server = start(guard().with_body_budget(1 << 20).with_body_timeout(2 * PATIENCE));
     let head = format!("{POST}connection: close\r\ncontent-length: 700001\r\n\r\n");

@@ -16,7 +16,7 @@ use raft_actor::{
 use raft_actor_testkit::suite::transport::Collector;
 use raft_net_http::{FrameLimits, HttpTransport};
 use tokio::{
-    io::AsyncReadExt,
+    io::{AsyncReadExt, AsyncWriteExt, copy},
     net::TcpStream,
     sync::oneshot,
     time::{sleep, timeout},
@@ -105,6 +105,44 @@ async fn a_slow_peer_has_enough_time() {
     let started = Instant::now();
     link.send(&mut vec![large(1); 24]).await.unwrap();
     assert!(started.elapsed() > Duration::from_secs(1), "the peer is slow enough for this test");
+}
+
+/// Returns the address of a path to `target` that carries 80 KB/s for seven seconds, and is fast afterwards.
+async fn slow_path(target: String) -> String {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    tokio::spawn(async move {
+        let (mut from_sender, mut to_sender) = listener.accept().await?.0.into_split();
+        let (mut from_peer, mut to_peer) = TcpStream::connect(target).await?.into_split();
+        tokio::spawn(async move { copy(&mut from_peer, &mut to_sender).await });
+        let mut buffer = vec![0; 4000];
+        for _ in 0..140 {
+            let length = from_sender.read(&mut buffer).await?;
+            to_peer.write_all(&buffer[..length]).await?;
+            sleep(Duration::from_millis(50)).await;
+        }
+        copy(&mut from_sender, &mut to_peer).await
+    });
+    address
+}
+
+#[tokio::test]
+async fn a_link_stays_open_while_its_data_trickles_in() {
+    // A ping waits behind the small message. With the large one, the full buffers accept nothing for long.
+    let transfers = [1, 12].map(async |mebibytes| {
+        let inbox = Collector::new();
+        let server = Server::node_2(inbox.clone());
+        let sender = transport(CLUSTER, ONE).with_send_timeout(Duration::from_secs(3));
+        let mut link = sender.connect(TWO, &slow_path(server.address()).await).await.unwrap();
+        link.send(&mut vec![large(mebibytes)]).await?;
+        for number in 0..12 {
+            sleep(Duration::from_millis(500)).await;
+            link.send(&mut vec![numbered(number)]).await?;
+        }
+        Ok::<_, TransportError>(received(&inbox, 13).await.len())
+    });
+    let counts = join_all(transfers).await;
+    assert!(matches!(counts[..], [Ok(13), Ok(13)]), "{counts:?}");
 }
 
 #[tokio::test]

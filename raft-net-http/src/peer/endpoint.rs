@@ -6,6 +6,7 @@
 
 mod admit;
 mod links;
+mod progress;
 mod respond;
 
 use std::{
@@ -34,6 +35,7 @@ use tracing::{debug, error, info, warn};
 
 use self::{
     links::Links,
+    progress::Progress,
     respond::{Responder, respond},
 };
 use crate::{
@@ -360,6 +362,10 @@ async fn accept(request: HttpRequest, body: web::Payload, endpoint: web::Data<En
             return rejection(&error).map_body(|_, answer| close_after(answer, body.into_inner()));
         }
     };
+    let (progress, body) = match Progress::watch(&request, body).await {
+        Ok(watched) => watched,
+        Err(error) => return error.error_response(),
+    };
     let (mut response, mut session, stream) = match actix_ws::handle(&request, body) {
         Ok(upgraded) => upgraded,
         Err(error) => return error.as_response_error().error_response(),
@@ -380,8 +386,10 @@ async fn accept(request: HttpRequest, body: web::Payload, endpoint: web::Data<En
         info!(target: LOG_TARGET, node = %endpoint.node, peer = %from, ?channel, "accepted a link");
     }
     rt::spawn(async move {
+        let reports = rt::spawn(progress.report(session.clone()));
         let receive = endpoint.receive((from, number), &mut session, stream);
         let end = Abortable::new(receive, registration).await;
+        reports.abort();
         endpoint.links().remove(from, number);
         close(&endpoint, from, session, end.ok()).await;
     });

@@ -8,14 +8,16 @@
 //! * The other node has closed it.
 //! * The connection has accepted no data for as long as the send timeout.
 //! * The other node has not answered a ping within the send timeout. Pings are sent along with messages.
+//!
+//! On a slow network, a ping can wait behind megabytes, and a full buffer accepts nothing for seconds. So the
+//! other node also sends pongs while data arrives, and each of them restarts both timeouts.
 
 mod evidence;
 
 use std::{
-    future::{Future, poll_fn},
+    future::poll_fn,
     io,
     net::SocketAddr,
-    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -136,7 +138,7 @@ impl HttpTransport {
     }
 
     /// Sets the send timeout. A link counts as broken if the other node accepts no data, or does not answer a
-    /// ping, for this long. Default: 5 s.
+    /// ping, for this long, and does not report that data still arrives. Default: 5 s.
     pub fn with_send_timeout(mut self, timeout: Duration) -> HttpTransport {
         self.send_timeout = timeout;
         self
@@ -165,7 +167,7 @@ impl HttpTransport {
                 let stream: TcpStream =
                     TcpStream::connect(candidate).await.map_err(|error| match error.kind() {
                         io::ErrorKind::ConnectionRefused => {
-                            (1, TransportError::NotListening { peer, address: resolved(address, candidate) })
+                            (1, TransportError::NotListening { peer, address: address.to_owned() })
                         }
                         _ => (0, unreachable(error.into())),
                     })?;
@@ -334,6 +336,8 @@ struct HttpLink {
 struct Pings {
     sent: Instant,
     answered: bool,
+    /// When the ping was sent, or the last pong of any kind has arrived.
+    silent_since: Instant,
 }
 
 #[async_trait]
@@ -382,7 +386,7 @@ impl HttpLink {
             disk,
             tls_version,
             reopen_after: Instant::now(),
-            pings: Pings { sent: Instant::now(), answered: true },
+            pings: Pings { sent: Instant::now(), answered: true, silent_since: Instant::now() },
             socket,
             written,
             buffer: BytesMut::new(),
@@ -425,34 +429,66 @@ impl HttpLink {
 
     /// Sends a ping, and waits until the system has accepted it.
     async fn ping(&mut self) -> Result<(), LinkError> {
-        self.pings = Pings { sent: Instant::now(), answered: false };
-        let ping = self.socket.send(Message::Ping(Bytes::new()));
-        with_progress(&self.written, self.transport.send_timeout, ping).await
+        self.pings = Pings { sent: Instant::now(), answered: false, silent_since: Instant::now() };
+        self.feed(Message::Ping(Bytes::new())).await?;
+        self.flush().await
+    }
+
+    async fn feed(&mut self, message: Message) -> Result<(), LinkError> {
+        self.with_progress(|link, task| link.socket.poll_ready_unpin(task)).await?;
+        Ok(self.socket.start_send_unpin(message)?)
+    }
+
+    async fn flush(&mut self) -> Result<(), LinkError> {
+        self.with_progress(|link, task| link.socket.poll_flush_unpin(task)).await
+    }
+
+    /// Polls `work`, which sends data. Fails if the connection accepts no data, and no pong arrives, for a
+    /// whole send timeout. So a large batch on a slow connection has enough time, but a connection that hangs
+    /// does not block the caller forever.
+    async fn with_progress(
+        &mut self,
+        work: fn(&mut HttpLink, &mut Context<'_>) -> Poll<Result<(), tungstenite::Error>>,
+    ) -> Result<(), LinkError> {
+        let send_timeout = self.transport.send_timeout;
+        let progress = |link: &HttpLink| (link.written.load(Ordering::Relaxed), link.pings.silent_since);
+        loop {
+            let before = progress(self);
+            if let Ok(outcome) = timeout(send_timeout, poll_fn(|task| work(self, task))).await {
+                return Ok(outcome?);
+            }
+            self.receive_answers()?;
+            if progress(self) == before {
+                return Err(LinkError::Stalled(send_timeout));
+            }
+        }
     }
 
     async fn send_all(&mut self, batch: &[Envelope]) -> Result<(), LinkError> {
         self.check_answers()?;
         self.use_new_certificates().await?;
-        let (limits, send_timeout) = (self.transport.limits, self.transport.send_timeout);
         let mut sent = 0;
         while sent < batch.len() {
-            sent += wire::encode(&batch[sent..], &limits, &mut self.buffer)?;
+            sent += wire::encode(&batch[sent..], &self.transport.limits, &mut self.buffer)?;
             // After the frame was sent, the next frame reuses its memory.
             let frame = self.buffer.split().freeze();
-            let feed = self.socket.feed(Message::Binary(frame));
-            with_progress(&self.written, send_timeout, feed).await?;
+            self.feed(Message::Binary(frame)).await?;
         }
         if self.pings.answered && self.pings.sent.elapsed() >= PING_INTERVAL {
             return self.ping().await;
         }
-        with_progress(&self.written, send_timeout, self.socket.flush()).await
+        self.flush().await
     }
 
     /// Receives pongs until the link ends, and returns why it has ended.
     fn poll_answers(&mut self, task: &mut Context<'_>) -> Poll<LinkError> {
         loop {
             match ready!(self.socket.poll_next_unpin(task)) {
-                Some(Ok(Message::Pong(_))) => self.pings.answered = true,
+                Some(Ok(Message::Pong(text))) => {
+                    // A pong with a text only reports progress.
+                    self.pings.answered |= text.is_empty();
+                    self.pings.silent_since = Instant::now();
+                }
                 Some(Ok(Message::Close(frame))) => {
                     let reason = frame.map(|frame| frame.reason.to_string());
                     return Poll::Ready(LinkError::Closed(reason.unwrap_or_default()));
@@ -465,42 +501,17 @@ impl HttpLink {
         }
     }
 
-    /// Receives pongs like `poll_answers`, but never waits. Also returns an error if a pong is overdue.
+    /// Receives pongs like `poll_answers`, but never waits.
+    fn receive_answers(&mut self) -> Result<(), LinkError> {
+        poll_fn(|task| self.poll_answers(task)).now_or_never().map_or(Ok(()), Err)
+    }
+
+    /// Also returns an error if a pong is overdue.
     fn check_answers(&mut self) -> Result<(), LinkError> {
-        if let Some(error) = poll_fn(|task| self.poll_answers(task)).now_or_never() {
-            return Err(error);
-        }
-        if !self.pings.answered && self.pings.sent.elapsed() >= self.transport.send_timeout {
+        self.receive_answers()?;
+        if !self.pings.answered && self.pings.silent_since.elapsed() >= self.transport.send_timeout {
             return Err(LinkError::Silent(self.transport.send_timeout));
         }
         Ok(())
-    }
-}
-
-/// Runs `work`, which sends data. Fails if the connection accepts no data for a whole `send_timeout`. So a
-/// large batch on a slow connection has enough time, but a connection that hangs does not block the caller
-/// forever.
-async fn with_progress(
-    written: &AtomicU64,
-    send_timeout: Duration,
-    work: impl Future<Output = Result<(), tungstenite::Error>>,
-) -> Result<(), LinkError> {
-    let mut work = pin!(work);
-    loop {
-        let before = written.load(Ordering::Relaxed);
-        match timeout(send_timeout, work.as_mut()).await {
-            Ok(outcome) => return outcome.map_err(LinkError::from),
-            Err(_) if written.load(Ordering::Relaxed) != before => {}
-            Err(_) => return Err(LinkError::Stalled(send_timeout)),
-        }
-    }
-}
-
-/// Adds the IP address to a name, because the peer may listen at another one.
-fn resolved(address: &str, candidate: SocketAddr) -> String {
-    if address.parse::<SocketAddr>().is_ok() {
-        address.to_owned()
-    } else {
-        format!("{address} ({candidate})")
     }
 }

@@ -184,7 +184,7 @@ impl RequestGuard {
     }
 
     /// Sets the timeout for receiving a request body. Default: 10 s, or 1 s per MiB of the server's maximum
-    /// body size if that is longer.
+    /// body size if that is longer. Only the default begins again after every 64 KiB.
     pub fn with_body_timeout(mut self, timeout: Duration) -> RequestGuard {
         self.limits.timeout = Some(timeout);
         self

@@ -33,6 +33,9 @@ const FREE_BYTES: usize = 16 << 10;
 const TIMEOUT_MIN: Duration = Duration::from_secs(10);
 const BUDGET_MIN: usize = 64 << 20;
 
+/// The default timeout begins again after each piece of this size, so that a slow link has enough time.
+const PROGRESS_BYTES: usize = 64 << 10;
+
 /// The maximum size of a body on this server. It is application data, so that the guards of single routes
 /// find it, too. This type is public only for `raft-service`.
 #[derive(Clone, Copy, Debug)]
@@ -76,6 +79,8 @@ pub(super) struct Body {
     payload: Payload,
     timeout: Duration,
     deadline: Instant,
+    /// Whether progress moves the deadline.
+    is_renewable: bool,
     received: usize,
     /// How many bytes of the budget this body uses.
     charged: usize,
@@ -113,6 +118,7 @@ impl Body {
             payload,
             timeout,
             deadline: Instant::now() + timeout,
+            is_renewable: limits.timeout.is_none(),
             received: 0,
             charged: 0,
             budget: Budget { used: limits.used.clone(), max },
@@ -175,6 +181,9 @@ impl Body {
         if self.state == State::Streaming {
             return piece;
         }
+        if self.is_renewable && self.received % PROGRESS_BYTES + bytes.len() >= PROGRESS_BYTES {
+            self.deadline = Instant::now() + self.timeout;
+        }
         self.received += bytes.len();
         let due = self.received.saturating_sub(FREE_BYTES) - self.charged;
         if !self.budget.reserve(due) {
@@ -219,7 +228,11 @@ impl Stream for Reader {
             Poll::Ready(piece) => Poll::Ready(body.receive(piece)),
             Poll::Pending if body.state == State::Streaming => Poll::Pending,
             Poll::Pending => {
-                ready!(timer.get_or_insert_with(|| Box::pin(sleep_until(body.deadline))).poll_unpin(task));
+                let timer = timer.get_or_insert_with(|| Box::pin(sleep_until(body.deadline)));
+                if timer.deadline() != body.deadline {
+                    timer.as_mut().reset(body.deadline);
+                }
+                ready!(timer.poll_unpin(task));
                 Poll::Ready(body.fail(State::TimedOut))
             }
         }
