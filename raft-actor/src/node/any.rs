@@ -9,6 +9,7 @@ use super::{Consistency, Node, ShutdownOutcome, outbox, purge};
 use crate::{
     actors::messages::{DigestReply, ToConsensus},
     backup::Backup,
+    config::Config,
     entry::SnapshotMeta,
     error::{DigestError, ReadError, SnapshotError, WriteError},
     events::Events,
@@ -86,6 +87,11 @@ pub trait AnyNode: Send + Sync {
     fn skip_event(&self, _outbox: String, _key: String) -> BoxFuture<'_, Result<bool, WriteError>> {
         Box::pin(async { Ok(false) })
     }
+    /// This is public only for the admin routes, whose timeouts follow it.
+    #[doc(hidden)]
+    fn known_config(&self) -> Option<&Config> {
+        None
+    }
 }
 
 /// Hides the type of the state machine. The result compiles faster than `Arc::new(node.clone())`.
@@ -126,6 +132,10 @@ impl<S: BatchStateMachine> AnyNode for Node<S> {
 
     fn group(&self) -> GroupId {
         Node::group(self)
+    }
+
+    fn known_config(&self) -> Option<&Config> {
+        Some(self.config())
     }
 
     fn accepts_peer(&self, peer: NodeId) -> bool {

@@ -25,9 +25,6 @@ use crate::{
     state::shared::Shared,
 };
 
-/// How long to wait for the status of another node.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// The nodes respond at different moments, so they can disagree about a new leader or member list. A survey
 /// with such a result is repeated for this long.
 const SETTLE_TIMEOUT: Duration = Duration::from_millis(250);
@@ -262,7 +259,7 @@ impl Shared {
 
     async fn ask_all(&self, only: Option<GroupId>) -> Survey {
         let (id, began, mut survey) = (self.process.id(), Instant::now(), Survey::default());
-        let mut own = self.process.evidence().await;
+        let (mut own, limit) = (self.process.evidence().await, self.process.status_timeout());
         // Unless this node takes part in the group, only the other groups lead to its members.
         let takes_part = |status: &Status| status.leader.is_some() && status.membership.contains(id);
         let group = only.filter(|group| own.groups.get(group).is_some_and(takes_part));
@@ -283,8 +280,8 @@ impl Shared {
             let missing = survey.addresses.iter().filter(|(node, _)| !survey.statuses.contains_key(node));
             let requests = missing.map(async |(node, address)| {
                 // The time for the connection counts, too. A process that hangs does not even accept one.
-                let response = timeout(STATUS_TIMEOUT, self.ask_one(*node, address, group)).await;
-                let late = |_| Err(format!("node {node} did not answer within {STATUS_TIMEOUT:?}"));
+                let response = timeout(limit, self.ask_one(*node, address, group)).await;
+                let late = |_| Err(format!("node {node} did not answer within {limit:?}"));
                 (*node, response.unwrap_or_else(late))
             });
             responses = join_all(requests).await;
@@ -306,7 +303,8 @@ impl Shared {
         address: &str,
         question: Question,
     ) -> Option<T> {
-        timeout(STATUS_TIMEOUT, rpc::ask(self, node, address, question, STATUS_TIMEOUT)).await.ok()?.ok()
+        let limit = self.process.status_timeout();
+        timeout(limit, rpc::ask(self, node, address, question, limit)).await.ok()?.ok()
     }
 
     async fn ask_one(

@@ -28,6 +28,7 @@ mod self_repair;
 mod sharded;
 mod sharded_data;
 mod shutdown;
+mod slow_links;
 mod store;
 mod support;
 mod systemd;

@@ -57,7 +57,10 @@ async fn ask_all(target: &Target, allows_turns: &Cell<bool>) -> Result<Compared,
         Some(group) => group,
         None => target.local()?.node.group(),
     };
-    let time: ClusterTime = target.shared.survey(Some(group)).await.last_log_time().after(LEAD_TIME);
+    let surveyed = Instant::now();
+    let last: ClusterTime = target.shared.survey(Some(group)).await.last_log_time();
+    // That time can be as old as the survey, and the request travels as long again.
+    let time: ClusterTime = last.after(LEAD_TIME + 2 * surveyed.elapsed());
     let digest = async |node| match node == target.shared.process.id() {
         true => timeout(DIGEST_TIMEOUT, target.local()?.digest(time, in_turns)).await.unwrap_or_else(|_| {
             Err(ApiError::new(ErrorKind::Unavailable, format!("it took longer than {DIGEST_TIMEOUT:?}")))

@@ -13,8 +13,6 @@ use crate::{
     target::Target,
 };
 
-/// How long the leader may take. It gives up a transfer after `election_timeout_max`.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait until this node knows the new leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -26,7 +24,7 @@ pub(crate) async fn transfer(target: Target, body: Bytes) -> Answer<LeaderChange
         node if node == target.shared.process.id() => target.local()?.transfer_leadership(to).await?,
         node => {
             let question = Question::TransferLeadership { to };
-            target.ask::<()>(node, &status.members, question, TRANSFER_TIMEOUT).await?;
+            target.ask::<()>(node, &status.members, question, target.shared.process.change_timeout()).await?;
         }
     }
     let leader = target.leader_after(status.leader.filter(|_| status.leader != to)).await;

@@ -1,6 +1,6 @@
 //! `POST /raft/v1/members`: adds, changes and removes members.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use actix_web::web::{self, Bytes};
 use raft_actor::{
@@ -15,9 +15,6 @@ use crate::{
     survey::Judged,
     target::Target,
 };
-
-/// How long another node may take for a change.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn change(target: Target, body: Bytes) -> Answer<Members> {
     // Another node may carry out the change. A question must be ASCII text, and older releases reject URLs.
@@ -36,7 +33,9 @@ pub(crate) async fn change(target: Target, body: Bytes) -> Answer<Members> {
         return Ok(web::Json(carry_out(&target.local()?.node, request).await?));
     }
     let question = Question::ChangeMembers(Box::new(request));
-    Ok(web::Json(target.ask(member.id, &member.members, question, CHANGE_TIMEOUT).await?))
+    Ok(web::Json(
+        target.ask(member.id, &member.members, question, target.shared.process.change_timeout()).await?,
+    ))
 }
 
 /// Makes a change through a node of this process, and returns the new members.

@@ -1,6 +1,6 @@
 //! `/raft/v1/outboxes`: the backlogs, the waiting events, and the skip of one. Any node asks the leaders.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use actix_web::web::{self, Bytes};
 use raft_actor::{
@@ -17,9 +17,6 @@ use crate::{
     survey::Survey,
     target::Target,
 };
-
-/// Longer than a read and a write of the leader.
-const TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -42,7 +39,10 @@ pub(crate) async fn events(target: Target, body: Bytes) -> Answer<Vec<WaitingEve
         let question = Question::WaitingEvents(outbox.clone()).about(group);
         events.extend(match node == target.shared.process.id() {
             true => own_events(&target.shared.process.local(group)?, outbox.clone()).await?,
-            false => rpc::ask(&target.shared, node, &address, question, TIMEOUT).await?,
+            false => {
+                rpc::ask(&target.shared, node, &address, question, target.shared.process.change_timeout())
+                    .await?
+            }
         });
     }
     Ok(web::Json(events))
@@ -63,7 +63,10 @@ pub(crate) async fn skip(target: Target, body: Bytes) -> Answer<()> {
         let question = Question::SkipEvent { outbox: outbox.clone(), key: key.clone() }.about(group);
         let skipped = match node == target.shared.process.id() {
             true => skip_own(&target.shared.process.local(group)?, outbox.clone(), key.clone()).await,
-            false => rpc::ask(&target.shared, node, &address, question, TIMEOUT).await,
+            false => {
+                rpc::ask(&target.shared, node, &address, question, target.shared.process.change_timeout())
+                    .await
+            }
         };
         match skipped {
             Ok(true) => return Ok(web::Json(())),

@@ -1,7 +1,5 @@
 //! `POST /raft/v1/size`: records the wanted number of voters. Any node passes the request on to the leader.
 
-use std::time::Duration;
-
 use actix_web::web::{self, Bytes};
 use raft_actor_protocol::{ApiError, changes::SizeChange, error::ErrorKind, status::Members};
 
@@ -10,9 +8,6 @@ use crate::{
     rpc::Question,
     target::Target,
 };
-
-/// How long the leader may take to commit the number.
-const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The same as for the setting `voters`.
 const VOTERS_MAX: u64 = 999;
@@ -26,6 +21,15 @@ pub(crate) async fn change(target: Target, body: Bytes) -> Answer<Members> {
     let leader = status.leader.filter(|leader| status.members.addresses.contains_key(leader));
     Ok(web::Json(match leader.unwrap_or(status.id) {
         node if node == target.shared.process.id() => target.local()?.want_voters(voters).await?,
-        node => target.ask(node, &status.members, Question::WantVoters(voters), TIMEOUT).await?,
+        node => {
+            target
+                .ask(
+                    node,
+                    &status.members,
+                    Question::WantVoters(voters),
+                    target.shared.process.change_timeout(),
+                )
+                .await?
+        }
     }))
 }

@@ -1,7 +1,5 @@
 //! `POST /raft/v1/skip`: skips a failed command. Any node passes the request on to the leader.
 
-use std::time::Duration;
-
 use actix_web::web::{self, Bytes};
 use raft_actor_protocol::{
     ApiError,
@@ -15,9 +13,6 @@ use crate::{
     target::Target,
 };
 
-/// How long the leader may take to commit the decision.
-const TIMEOUT: Duration = Duration::from_secs(10);
-
 pub(crate) async fn skip(target: Target, body: Bytes) -> Answer<CommandSkipped> {
     let missing = || ApiError::new(ErrorKind::Invalid, "the body needs the `index` of the command");
     let CommandSkip { index, .. } = parse::<Option<CommandSkip>>(&body)?.ok_or_else(missing)?;
@@ -25,6 +20,15 @@ pub(crate) async fn skip(target: Target, body: Bytes) -> Answer<CommandSkipped> 
     let leader = status.leader.filter(|leader| status.members.addresses.contains_key(leader));
     Ok(web::Json(match leader.unwrap_or(status.id) {
         node if node == target.shared.process.id() => target.local()?.skip_command(index).await?,
-        node => target.ask(node, &status.members, Question::SkipCommand(index), TIMEOUT).await?,
+        node => {
+            target
+                .ask(
+                    node,
+                    &status.members,
+                    Question::SkipCommand(index),
+                    target.shared.process.change_timeout(),
+                )
+                .await?
+        }
     }))
 }

@@ -8,7 +8,7 @@ use std::{
 
 use actix_web::rt;
 use raft_actor::{
-    FRAMEWORK_VERSION,
+    Config, FRAMEWORK_VERSION,
     events::EventKind,
     groups::Groups,
     internal::{ProblemKind, build_id},
@@ -24,6 +24,9 @@ use super::{alarms::Alarms, clock::now, history::History, local::LocalNode};
 
 /// How often to look for new groups, to record their events.
 const DISCOVER_EVERY: Duration = Duration::from_secs(1);
+
+const STATUS_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+const CHANGE_TIMEOUT_MIN: Duration = Duration::from_secs(15);
 
 pub(crate) struct Process {
     pub(crate) nodes: Nodes,
@@ -64,6 +67,27 @@ impl Process {
 
     pub(crate) fn is_sharded(&self) -> bool {
         self.groups().and_then(Groups::data_groups).is_some()
+    }
+
+    /// Returns how long to wait for the status of another node. That takes a new connection, so several round
+    /// trips. The election timeout is at least ten.
+    pub(crate) fn status_timeout(&self) -> Duration {
+        self.longest(|config| config.election_timeout_min).max(STATUS_TIMEOUT_MIN)
+    }
+
+    /// Returns how long to wait for another node that may need both a read and a write.
+    pub(crate) fn change_timeout(&self) -> Duration {
+        self.longest(|config| config.request_timeout).saturating_mul(3).max(CHANGE_TIMEOUT_MIN)
+    }
+
+    fn longest(&self, setting: fn(&Config) -> Duration) -> Duration {
+        self.nodes
+            .all()
+            .values()
+            .filter_map(|node| node.known_config())
+            .map(setting)
+            .max()
+            .unwrap_or_default()
     }
 
     /// Returns the groups that the dashboard offers.
