@@ -228,6 +228,7 @@ impl Migrations {
         for (number, part) in bytes.chunks(self.router.part_bytes() as usize).enumerate() {
             let install = Step::Install { is_first: number == 0, part: bytes.slice_ref(part) };
             self.step(shard, generation, install).await?;
+            self.router.note_progress(self.replica.group());
         }
         self.step(shard, generation, Step::Open { checksum }).await?;
         tracing::info!(%shard, from = %source.owner.group, bytes = bytes.len(), "a shard has arrived");

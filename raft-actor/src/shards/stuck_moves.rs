@@ -20,7 +20,7 @@ pub(super) struct Arrivals(BTreeMap<GroupId, Awaited>);
 #[derive(Default)]
 struct Awaited {
     shards: BTreeSet<ShardId>,
-    /// The last arrival, or else the start of the first move.
+    /// The last arrival or progress, or else the start of the first move.
     since: Time,
     error: Option<String>,
 }
@@ -34,6 +34,13 @@ impl Arrivals {
         for (group, awaited) in &mut self.0 {
             let lasting = before.remove(group).filter(|it| it.shards.is_subset(&awaited.shards));
             (awaited.since, awaited.error) = lasting.map_or((now, None), |it| (it.since, it.error));
+        }
+    }
+
+    /// Called for each copied part. After an error, only an arrival counts, because each retry copies again.
+    pub(super) fn note_progress(&mut self, group: GroupId, now: Time) {
+        if let Some(awaited) = self.0.get_mut(&group).filter(|it| it.error.is_none()) {
+            awaited.since = now;
         }
     }
 

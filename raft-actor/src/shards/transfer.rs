@@ -45,6 +45,7 @@ pub(super) type Trials = BTreeMap<(ShardId, u64, u32), Arc<OnceCell<Verdict>>>;
 pub(super) struct Transfer<'a> {
     router: &'a Router,
     source: Target,
+    to: GroupId,
     /// The members of the next group.
     membership: Membership,
     receivers: BTreeMap<NodeId, Probe>,
@@ -83,7 +84,7 @@ impl<'a> Transfer<'a> {
         if let Some(receiver) = legacy_node(&receivers) {
             exporters = exporters_for_legacy(receiver, &exporters, &senders, membership.version())?;
         }
-        let transfer = Transfer { router, source, membership, receivers, exporters };
+        let transfer = Transfer { router, source, to, membership, receivers, exporters };
         transfer.freeze(to, responsive).await?;
         Ok(transfer)
     }
@@ -109,6 +110,12 @@ impl<'a> Transfer<'a> {
     pub(super) async fn fetch(&self) -> Result<ShardCopy, String> {
         let mut for_quorum: Option<ShardCopy> = None;
         let mut problems: Vec<String> = Vec::new();
+        let export = |offset, bytes_max| {
+            if offset > 0 {
+                self.router.note_progress(self.to);
+            }
+            export(offset, bytes_max)
+        };
         for &exporter in &self.exporters {
             let copy: ShardCopy = match self.router.download(exporter, self.source, export).await {
                 Ok(copy) => copy,
@@ -170,6 +177,11 @@ pub(super) fn export(offset: u64, bytes_max: u64) -> Request {
 impl Router {
     pub(super) fn part_bytes(&self) -> u64 {
         PART_BYTES.min(self.config.command_bytes_max.div_ceil(2))
+    }
+
+    /// Called when a part of a shard has reached `group`.
+    pub(super) fn note_progress(&self, group: GroupId) {
+        self.routes().arrivals.note_progress(group, self.runtime().now());
     }
 
     /// Carries out a [`Request::Freeze`], unless the snapshot of the shard would not restore its state. A

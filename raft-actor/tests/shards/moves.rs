@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use raft_actor::{
-    GroupId, NodeId, ShardId,
+    ClientConfig, GroupId, NodeId, ShardId,
     sessions::{SessionCommand, SessionLimits, SessionOutput},
     shards::{MapChange, shard_of},
 };
 
 use super::{
-    cluster::{Cluster, join},
+    cluster::{Cluster, NODES, join},
     counters::{
         Command::{Increment, SetAlarm},
         RESTORE_FAILS, VERSION,
@@ -210,5 +210,38 @@ fn a_stuck_move_raises_an_alarm_with_its_cause_under_any_leader() {
         cluster.settled().await;
         cluster.sleep(500).await;
         assert!(alarms(2).await.is_empty());
+    });
+}
+
+#[test]
+fn a_long_move_that_makes_progress_raises_no_alarm() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::new(&simulator);
+        cluster.configure(|config| {
+            config.heartbeat_interval = Duration::from_millis(500);
+            config.election_timeout_min = Duration::from_secs(6);
+            config.election_timeout_max = Duration::from_secs(12);
+            config.request_timeout = Duration::from_secs(15);
+        });
+        for node in NODES {
+            cluster.restart(node).await;
+        }
+        cluster.settled().await;
+        // The sessions make the shard large.
+        for _ in 0..100 {
+            cluster.client(ClientConfig::default()).write(Increment(key_in(0))).await.unwrap();
+        }
+        cluster.network.delay(Duration::from_millis(500)..=Duration::from_millis(500));
+        cluster.node(1).change(move_to(2)).await.unwrap();
+        let began = cluster.runtime.now();
+        while !cluster.node(1).map().await.unwrap().is_settled() {
+            for node in NODES {
+                let alarms = cluster.groups(node.0).evidence().await.alarms;
+                assert!(alarms.iter().all(|it| it.name != "move_stuck"), "{alarms:?}");
+            }
+            cluster.sleep(1000).await;
+        }
+        let simulated = cluster.runtime.now().since(began);
+        assert!(simulated > Duration::from_secs(40), "the move is long enough for this test: {simulated:?}");
     });
 }

@@ -4,7 +4,7 @@
 mod response;
 mod watchdog;
 
-use std::{io, time::Duration};
+use std::{collections::VecDeque, io, time::Duration};
 
 use raft_actor::types::GroupId;
 use raft_actor_protocol::{
@@ -40,6 +40,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node may take before it begins with a long answer.
 const LONG_ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// A node that needs longer for a probe goes to the end of the list.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// A client for the nodes of one cluster. It works with every HTTP API whose errors are JSON objects with a
 /// field `message`. A redirect, or a body other than the expected JSON, counts as a missing response.
 /// Outside `/raft/v1/`, a body that is neither JSON nor HTML reads as `null`.
@@ -49,6 +52,10 @@ pub struct HttpClient {
     has_certificates: bool,
     /// Whether a [`Watchdog`] supervises each request, and not only streams.
     is_supervised: bool,
+    /// Whether to probe a node before a request. A frozen one would leave the outcome of a change unknown.
+    pub(crate) probes_first: bool,
+    /// A longer timeout for POST requests, which a [`Watchdog`] then supervises.
+    pub(crate) post_timeout: Option<Duration>,
     pub(crate) headers: Headers,
     nodes: Vec<String>,
 }
@@ -102,6 +109,8 @@ impl HttpClient {
             agent,
             has_certificates: false,
             is_supervised: false,
+            probes_first: false,
+            post_timeout: None,
             headers: Headers::default(),
             nodes,
         }
@@ -198,7 +207,10 @@ impl HttpClient {
         let request: RequestBuilder<WithBody> = self
             .add_headers(agent.post(self.url(node, path)?))
             .header(CONTENT_TYPE, content_type)
-            .header(CONTENT_LENGTH, body.len());
+            .header(CONTENT_LENGTH, body.len())
+            .config()
+            .timeout_global(self.post_timeout.max(agent.config().timeouts().global))
+            .build();
         // ureq reports a failed name lookup or TLS handshake like a broken connection. But it reads the body
         // as soon as it has sent the headers, so an unread body proves that the node has no request.
         let mut unread: &[u8] = body;
@@ -307,12 +319,17 @@ impl HttpClient {
     ) -> Result<T, ClientError> {
         self.first_success(is_harmless, |node| {
             let attempt = |agent: &Agent| response::json(path, response::success(path, send(agent, node)?)?);
-            if !self.is_supervised {
+            if !self.is_supervised && self.post_timeout.is_none() {
                 return attempt(&self.agent);
             }
             let watchdog: Watchdog = self.watchdog(node, Duration::MAX)?;
             watchdog.wait(|| attempt(watchdog.agent()))
         })
+    }
+
+    fn is_silent(&self, node: &str) -> bool {
+        let probe = |url| self.agent.get(url).config().timeout_global(Some(PROBE_TIMEOUT)).build().call();
+        matches!(self.url(node, "/livez").map(probe), Ok(Err(ureq::Error::Timeout(_))))
     }
 
     /// Tries one node after the other while that is safe.
@@ -322,7 +339,13 @@ impl HttpClient {
         attempt: impl Fn(&str) -> Result<T, Failure>,
     ) -> Result<T, ClientError> {
         let (mut tried, mut unavailable) = (Vec::new(), None);
-        for node in self.nodes.iter().cloned() {
+        let last = self.nodes.len().saturating_sub(1);
+        let mut queue = VecDeque::from_iter(self.nodes.iter().cloned().enumerate());
+        while let Some((position, node)) = queue.pop_front() {
+            if self.probes_first && position < last && self.is_silent(&node) {
+                queue.push_back((last, node));
+                continue;
+            }
             let ApiError { error, message, done, .. } = match attempt(&node) {
                 Ok(success) => return Ok(success),
                 Err(Failure::Error(error)) => error,

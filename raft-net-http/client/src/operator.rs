@@ -52,9 +52,19 @@ pub struct Operator {
 impl Operator {
     /// Creates an operator for the nodes at these addresses (`host:port`, with or without `http://`). If the
     /// cluster can't carry out a request yet, for example during an election, the operator repeats the
-    /// request until `timeout`.
+    /// request until `timeout`. A node that does not respond to a probe within a second is tried last.
     pub fn new(nodes: impl IntoIterator<Item = impl AsRef<str>>, timeout: Duration) -> Operator {
-        Operator { http: HttpClient::new(nodes, timeout), timeout }
+        let mut http = HttpClient::new(nodes, timeout);
+        http.probes_first = true;
+        Operator { http, timeout }
+    }
+
+    /// Waits this long for a change, a write or a query while its node responds to probes. This is public
+    /// only for `raftctl`, which does not know the `request_timeout` of the nodes.
+    #[doc(hidden)]
+    pub fn with_response_timeout(mut self, timeout: Duration) -> Operator {
+        self.http.post_timeout = Some(timeout);
+        self
     }
 
     /// Encrypts all connections, and identifies the operator with the certificate in this folder. See

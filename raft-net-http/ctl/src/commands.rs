@@ -112,7 +112,7 @@ fn operator(flags: &ArgMatches, timeout: Duration) -> Result<Operator, Failure> 
 }
 
 fn operator_of_all_groups(flags: &ArgMatches, timeout: Duration) -> Result<Operator, Failure> {
-    let mut operator = Operator::new(endpoints(flags)?, timeout);
+    let mut operator = Operator::new(endpoints(flags)?, timeout).with_response_timeout(60 * TIMEOUT);
     if let Some(folder) = optional_path(flags, "certs", CERTS_VARIABLE)? {
         let with_certificates = operator.with_certificates(&folder);
         operator = with_certificates.map_err(|error| Failure::Refused(error.to_string()))?;

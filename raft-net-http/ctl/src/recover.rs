@@ -26,7 +26,7 @@ use crate::{
     flags::{integer, path, switch},
     groups::lines,
     meter::Meter,
-    shards::{CHECK_EVERY, STALLED_AFTER},
+    shards::{CHECK_EVERY, STALLED_AFTER, is_copying},
     status::print_json,
     terminal::note,
 };
@@ -299,7 +299,9 @@ fn restore(operator: &Operator, source: &Source, json: bool) -> Result<usize, Fa
             let Some((shard, placement)) = moving.first_key_value() else {
                 return failures.into_values().next().map_or(Ok(restored), Err);
             };
-            if changed.1.elapsed() > STALLED_AFTER {
+            if changed.1.elapsed() > STALLED_AFTER && is_copying(operator) {
+                changed.1 = Instant::now();
+            } else if changed.1.elapsed() > STALLED_AFTER {
                 let stuck: String = format!("shard {shard} does not leave group {}", placement.group);
                 return Err(Failure::Refused(format!(
                     "{stuck}; if `raftctl health` reports missing shards, run `raftctl shard restore` first"

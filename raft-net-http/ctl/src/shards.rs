@@ -9,6 +9,7 @@ use std::{
 use clap::{Arg, ArgMatches, Command};
 use raft_actor::{
     GroupId, NodeId, ShardId,
+    internal::ProblemKind,
     shards::{GroupState, MapChange, ShardMap, shard_of},
 };
 use raft_actor_client::Operator;
@@ -25,7 +26,8 @@ use crate::{
 /// How often the command checks whether the shards have arrived.
 pub(crate) const CHECK_EVERY: Duration = Duration::from_millis(100);
 
-/// The command stops waiting if the map has not changed for this long.
+/// The command stops waiting if the map has not changed for this long, unless a shard [is on its
+/// way](is_copying).
 pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(30);
 
 pub(crate) fn command() -> Command {
@@ -89,7 +91,9 @@ pub(crate) fn run(
     let read = || operator.shard_map().map_err(|error| Failure::Unfinished(error.to_string()));
     let (mut map, mut changed) = (read()?, Instant::now());
     while !flags.get_flag("no-wait") && !is_complete(&change, &map) {
-        if changed.elapsed() > STALLED_AFTER {
+        if changed.elapsed() > STALLED_AFTER && is_copying(operator) {
+            changed = Instant::now();
+        } else if changed.elapsed() > STALLED_AFTER {
             // A closed pipe counts as a success, so it must not replace the verdict.
             let _ = list(&map, json, out);
             return Err(Failure::Unfinished(format!("no shard has moved for {STALLED_AFTER:?}")));
@@ -102,6 +106,17 @@ pub(crate) fn run(
         }
     }
     list(&map, json, out)
+}
+
+/// Returns whether shards are moving, and their new leaders see progress. A large shard can take minutes.
+pub(crate) fn is_copying(operator: &Operator) -> bool {
+    let (Ok(map), Ok(Some((overview, health)))) = (operator.shard_map(), operator.groups_health()) else {
+        return false;
+    };
+    let mut targets = map.shards.iter().filter_map(|shard| shard.moving_to).peekable();
+    targets.peek().is_some()
+        && targets.all(|group| overview.groups.get(&group).is_some_and(|it| it.leader.is_some()))
+        && health.problems.iter().all(|it| it.name != ProblemKind::MoveStuck.name())
 }
 
 /// Describes an unfinished change. The cluster plans the moves only after a new group has started.

@@ -8,7 +8,8 @@ use raft_actor_client::Cluster;
 use serde_json::{Value, json};
 
 use crate::{
-    outcomes::{exit_code, responding},
+    mock::always,
+    outcomes::exit_code,
     run,
     support::{Nodes, Queue, config},
 };
@@ -63,7 +64,7 @@ fn only_a_newer_member_list_of_the_same_cluster_overrules_a_node() {
     let mut older = without.clone();
     older.members.log_id = LogId::ZERO;
     let codes = [without, with, foreign, older].map(|second| {
-        let both = [&isolated, &second].map(|cluster| responding(vec![(200, json!(cluster))]));
+        let both = [&isolated, &second].map(|cluster| always("200 OK", &json!(cluster).to_string()));
         exit_code(&both.join(","), "health")
     });
     assert_eq!(codes, [0, 10, 10, 10]);

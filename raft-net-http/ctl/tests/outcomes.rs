@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::{run, support::Nodes};
 
 /// Starts a server that sends these responses, one per connection, and then stops listening.
-pub(crate) fn responding(responses: Vec<(u16, Value)>) -> String {
+fn responding(responses: Vec<(u16, Value)>) -> String {
     let listener = TcpListener::bind(crate::ports::reserve()).unwrap();
     let address = listener.local_addr().unwrap().to_string();
     thread::spawn(move || {

@@ -90,6 +90,55 @@ fn a_write_that_was_not_sent_goes_to_the_next_node() {
 }
 
 #[test]
+fn a_change_passes_over_a_frozen_node() {
+    let (nodes, frozen) = (Nodes::start(1, 0), serve(|_, stream| freeze(stream)));
+    assert_eq!(exit_code(&format!("{frozen},{}", nodes.address(1)), "member priority 1 2"), 0);
+}
+
+#[test]
+fn a_node_that_is_late_for_its_probe_still_gets_the_request() {
+    let late = serve(|request, stream| match request.contains("/livez") {
+        true => freeze(stream),
+        false => send(stream, "200 OK", r#"{"leader":2}"#),
+    });
+    Operator::new([late, crate::ports::reserve().to_string()], PATIENCE).move_leader(None).unwrap();
+}
+
+#[test]
+fn raftctl_waits_for_a_node_with_a_long_request_timeout() {
+    let node = serve(|request, stream| {
+        if !request.contains("/livez") {
+            thread::sleep(Duration::from_secs(11));
+        }
+        send(stream, "200 OK\r\nraft-from-node: 1", "7");
+    });
+    assert_eq!(exit_code(&node, "query 1"), 0);
+}
+
+#[test]
+fn raftctl_waits_for_a_long_move_that_raises_no_alarm() {
+    let (nodes, first) = Nodes::start_sharded();
+    let groups: Value = HttpClient::new([nodes.address(1)], PATIENCE).get("/raft/v1/groups").unwrap();
+    let settled = json!(actix_web::rt::System::new().block_on(first.map()).unwrap());
+    let mut moving = settled.clone();
+    moving["shards"][0]["moving_to"] = 2.into();
+    let has_asked = AtomicBool::new(false);
+    let node = serve(move |request, stream| {
+        let body = match request.split(' ').take(2).collect::<Vec<_>>()[..] {
+            ["GET", "/raft/v1/groups"] => {
+                has_asked.store(true, Ordering::Relaxed);
+                &groups
+            }
+            ["GET", _] if has_asked.load(Ordering::Relaxed) => &settled,
+            ["GET", _] => &moving,
+            _ => &Value::Null,
+        };
+        send(stream, "200 OK", &body.to_string());
+    });
+    assert_eq!(exit_code(&node, "shard move 0 2"), 0);
+}
+
+#[test]
 fn a_stream_fails_if_its_node_freezes() {
     let node = serve(|request, stream| {
         if !request.contains("/livez") {

@@ -19,6 +19,7 @@ use super::{
 use crate::{
     Failure,
     groups::AT_ONCE,
+    shards::is_copying,
     terminal::{can_replace_line, note, replace_line},
 };
 
@@ -97,7 +98,9 @@ impl Executor<'_> {
                 Ok(layout) => self.round(&layout)?,
                 Err(failure) => self.status = failure.to_string(),
             }
-            if self.advanced_at.elapsed() > STALLED_AFTER {
+            if self.advanced_at.elapsed() > STALLED_AFTER && is_copying(self.observer.operator()) {
+                self.advanced_at = Instant::now();
+            } else if self.advanced_at.elapsed() > STALLED_AFTER {
                 return Err(format!("no progress for {STALLED_AFTER:?}: {}", self.status));
             }
             self.show_status();
