@@ -7,6 +7,7 @@ mod dates;
 mod feed;
 mod frameworks;
 mod reads;
+mod reminders;
 mod retries;
 mod simulator;
 mod spans;

@@ -134,3 +134,22 @@ fn a_service_checks_its_configuration_without_starting() {
     assert_eq!(["127.0.0.1:0", "0.0.0.0:0"].map(check), [Some(0), Some(1)]);
     assert_eq!(directory.path().read_dir().unwrap().count(), 0);
 }
+
+#[test]
+fn a_job_in_a_backlog_of_ended_leases_is_too_late_and_returns_once() {
+    use chapter_6::{Command, Query, Queue};
+    use raft_service::{ClusterTime, Position, Queries, StateMachine};
+
+    let (mut queue, start) = (Queue::default(), Position::default());
+    let mut take = |seconds| {
+        queue.apply(start, Command::Add("job".to_owned()));
+        queue.apply(start, Command::Take(std::time::Duration::from_secs(seconds)))
+    };
+    (0..1000).for_each(|_| drop(take(1)));
+    let (late, in_time, at) = (take(2), take(3), start.with_time(ClusterTime(2000)));
+    queue.fire(at);
+    assert_eq!(queue.answer(Query::Waiting), 1000);
+    assert_eq!([late, in_time].map(|job| queue.apply(at, Command::Done(job))), ["too late", "done"]);
+    queue.fire(at);
+    assert_eq!((queue.answer(Query::Waiting), queue.next_deadline()), (1001, None));
+}

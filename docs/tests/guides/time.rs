@@ -9,14 +9,20 @@ use raft_actor::{Batch, BatchStateMachine, Config, Node, StateMachineError, Term
 use raft_actor_testkit::{Cluster, SimRuntime};
 
 // ANCHOR: machine
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use raft_service::{ClusterTime, Position, StateMachine};
 use serde::{Deserialize, Serialize};
 
-/// The token of each lock's holder, and when the lock expires.
 #[derive(Default, Serialize, Deserialize)]
-struct Locks(BTreeMap<String, (u64, ClusterTime)>);
+struct Locks {
+    /// The token of each lock's holder, and when the lock expires.
+    held: BTreeMap<String, (u64, ClusterTime)>,
+    deadlines: BTreeSet<(ClusterTime, String)>,
+}
 
 /// Acquires a lock. The holder can renew it with its token.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -32,20 +38,27 @@ impl StateMachine for Locks {
 
     /// Returns the holder's token, or `None` if another client holds the lock.
     fn apply(&mut self, at: Position, Acquire { name, token, ttl }: Acquire) -> Option<u64> {
-        if self.0.get(&name).map(|(holder, _)| *holder) != token {
+        let valid = self.held.get(&name).filter(|(_, expires)| *expires > at.time);
+        if valid.map(|(holder, _)| *holder) != token {
             return None;
         }
-        let token = token.unwrap_or(at.id.index.0);
-        self.0.insert(name, (token, at.time.after(ttl)));
+        let (token, expires) = (token.unwrap_or(at.id.index.0), at.time.after(ttl));
+        if let Some((_, old)) = self.held.insert(name.clone(), (token, expires)) {
+            self.deadlines.remove(&(old, name.clone()));
+        }
+        self.deadlines.insert((expires, name));
         Some(token)
     }
 
     fn next_deadline(&self) -> Option<ClusterTime> {
-        self.0.values().map(|(_, expires)| *expires).min()
+        self.deadlines.first().map(|(expires, _)| *expires)
     }
 
     fn fire(&mut self, at: Position) {
-        self.0.retain(|_, (_, expires)| *expires > at.time);
+        let not_due = (at.time.after(Duration::from_millis(1)), String::new());
+        for (_, name) in self.deadlines.extract_if(..not_due, |_| true).take(1000) {
+            self.held.remove(&name);
+        }
     }
 }
 // ANCHOR_END: machine
@@ -102,7 +115,7 @@ fn keep_current(raft: &Node<Locks>, dashboard: Dashboard) {
         let dashboard = dashboard.clone();
         async move {
             loop {
-                if let Ok(count) = leading.read(|locks| locks.0.len()).await {
+                if let Ok(count) = leading.read(|locks| locks.held.len()).await {
                     dashboard.show(leading.fence(), count).await;
                 }
                 leading.sleep(Duration::from_secs(1)).await;
@@ -140,6 +153,22 @@ fn a_lock_expires_unless_its_holder_renews_it() -> Result<(), Box<dyn Error>> {
 }
 
 #[test]
+fn a_lock_in_a_backlog_is_free_and_its_deadline_ends_no_successor() {
+    let at = |seconds: u64| Position::default().with_time(ClusterTime(seconds * 1000));
+    let mut locks = Locks::default();
+    for number in 0..1000 {
+        locks.apply(at(0), Acquire { name: number.to_string(), ..acquire(None) });
+    }
+    let token = locks.apply(at(0), acquire(None));
+    locks.fire(at(10));
+    assert_eq!(Vec::from_iter(locks.held.keys()), ["printer"]);
+    assert_eq!(locks.apply(at(10), acquire(token)), None, "the holder can't renew an expired lock");
+    assert!(locks.apply(at(10), acquire(None)).is_some());
+    locks.fire(at(19));
+    assert_eq!(locks.apply(at(19), acquire(None)), None);
+}
+
+#[test]
 fn a_lock_in_a_batch_state_machine_expires() -> Result<(), Box<dyn Error>> {
     let simulator = SimRuntime::new(1);
     let runtime: SharedRuntime = Arc::new(simulator.node("all"));
@@ -149,7 +178,7 @@ fn a_lock_in_a_batch_state_machine_expires() -> Result<(), Box<dyn Error>> {
         assert!(leader.write(acquire(None)).await?.is_some());
         assert_eq!(leader.write(acquire(None)).await?, None);
         cluster.sleep(Duration::from_secs(12)).await;
-        assert_eq!(leader.read(|locks| locks.0.0.len()).await?, 0);
+        assert_eq!(leader.read(|locks| locks.0.held.len()).await?, 0);
         cluster.shutdown().await;
         Ok(())
     })

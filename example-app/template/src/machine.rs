@@ -20,6 +20,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::user::{UserCommand, UserQuery};
 
+/// How many holds one call of `fire` ends. Commands wait for it.
+const EXPIRIES_MAX: usize = 1000;
+
 /// A snapshot is this struct, serialized.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct State {
@@ -35,6 +38,13 @@ struct Reservation {
     user: String,
     expires: ClusterTime,
     ticket: Option<u64>,
+}
+
+impl Reservation {
+    /// If many holds end together, `fire` has not removed all of them before the next command.
+    fn is_valid(&self, now: ClusterTime) -> bool {
+        self.ticket.is_some() || self.expires > now
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -97,17 +107,23 @@ pub(crate) fn check_query(user: &str, query: &Query) -> Result<(), Error> {
 }
 
 impl State {
-    fn hold(&mut self, user: String, seat: String, expires: ClusterTime) -> Output {
-        if self.seats.contains_key(&seat) {
-            return Output::Taken;
+    fn hold(&mut self, at: Position, user: String, seat: String, seconds: u64) -> Output {
+        if let Some(old) = self.seats.get(&seat) {
+            if old.is_valid(at.time) {
+                return Output::Taken;
+            }
+            // The old deadline would end the new reservation.
+            self.deadlines.remove(&(old.expires, seat.clone()));
         }
+        let expires = at.time.after(Duration::from_secs(seconds));
         self.deadlines.insert((expires, seat.clone()));
         self.seats.insert(seat, Reservation { user, expires, ticket: None });
         Output::Held
     }
 
     fn confirm(&mut self, at: Position, user: String, seat: String) -> Output {
-        let Some(held) = self.seats.get_mut(&seat).filter(|held| held.user == user) else {
+        let Some(held) = self.seats.get_mut(&seat).filter(|it| it.user == user && it.is_valid(at.time))
+        else {
             return Output::NotHeld;
         };
         if let Some(ticket) = held.ticket {
@@ -133,9 +149,7 @@ impl StateMachine for State {
     // The result must be the same on every node, so use `at.time` instead of a clock.
     fn apply(&mut self, at: Position, UserCommand { user, command }: UserCommand<Command>) -> Output {
         match command {
-            Command::Hold { seat, seconds } => {
-                self.hold(user, seat, at.time.after(Duration::from_secs(seconds)))
-            }
+            Command::Hold { seat, seconds } => self.hold(at, user, seat, seconds),
             Command::Confirm { seat } => self.confirm(at, user, seat),
         }
     }
@@ -149,10 +163,10 @@ impl StateMachine for State {
         self.deadlines.first().map(|(end, _)| *end)
     }
 
+    // Once a cluster has data, change this only behind `at.version`, like `apply`.
     fn fire(&mut self, at: Position) {
-        while self.next_deadline().is_some_and(|end| end <= at.time)
-            && let Some((_, seat)) = self.deadlines.pop_first()
-        {
+        let not_due = (at.time.after(Duration::from_millis(1)), String::new());
+        for (_, seat) in self.deadlines.extract_if(..not_due, |_| true).take(EXPIRIES_MAX) {
             self.seats.remove(&seat);
         }
     }

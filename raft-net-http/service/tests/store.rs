@@ -3,6 +3,7 @@
 mod builds;
 mod counters;
 mod damage;
+mod deadlines;
 mod failures;
 mod guide;
 mod mixed;
@@ -87,7 +88,6 @@ impl Store for Shop {
         Ok(0)
     }
 
-    // ANCHOR: deadlines
     fn next_deadline(tables: &View) -> StoreResult<Option<ClusterTime>> {
         Ok(tables.range(EXPIRY, ..)?.next().transpose()?.map(|((time, _), ())| time))
     }
@@ -101,7 +101,6 @@ impl Store for Shop {
         }
         Ok(())
     }
-    // ANCHOR_END: deadlines
 
     fn raise_counters(tables: &mut Transaction, floor: u64) -> StoreResult<()> {
         tables.insert(FLOOR, &(), &floor)

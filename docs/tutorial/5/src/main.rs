@@ -1,5 +1,5 @@
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     process::ExitCode,
     time::Duration,
 };
@@ -26,6 +26,8 @@ struct Queue {
     jobs: VecDeque<String>,
     /// The jobs that workers have taken, and when each lease ends.
     taken: BTreeMap<String, ClusterTime>,
+    /// The same, sorted by time.
+    lease_ends: BTreeSet<(ClusterTime, String)>,
     last_number: u64,
 }
 
@@ -57,6 +59,7 @@ impl StateMachine for Queue {
             Command::Take(lease) => {
                 let Some(job) = self.jobs.pop_front() else { return "no job".to_owned() };
                 self.taken.insert(job.clone(), at.time.after(lease));
+                self.lease_ends.insert((at.time.after(lease), job.clone()));
                 job
             }
             // ANCHOR: apply
@@ -67,19 +70,25 @@ impl StateMachine for Queue {
                 job
             }
             // ANCHOR_END: apply
-            Command::Done(job) => match self.taken.remove(&job) {
-                Some(_) => "done".to_owned(),
-                None => "too late".to_owned(),
+            Command::Done(job) => match self.taken.get(&job) {
+                Some(&end) if end > at.time => {
+                    self.taken.remove(&job);
+                    self.lease_ends.remove(&(end, job));
+                    "done".to_owned()
+                }
+                _ => "too late".to_owned(),
             },
         }
     }
 
     fn next_deadline(&self) -> Option<ClusterTime> {
-        self.taken.values().min().copied()
+        self.lease_ends.first().map(|(end, _)| *end)
     }
 
     fn fire(&mut self, at: Position) {
-        for (job, _) in self.taken.extract_if(.., |_, lease_end| *lease_end <= at.time) {
+        let not_due = (at.time.after(Duration::from_millis(1)), String::new());
+        for (_, job) in self.lease_ends.extract_if(..not_due, |_| true).take(1000) {
+            self.taken.remove(&job);
             self.jobs.push_front(job);
         }
     }

@@ -1,11 +1,11 @@
-//! Tests the API on three real nodes.
+//! Tests the API on three real nodes, and the rules during a backlog of deadlines.
 
 use std::time::Duration;
 
-use raft_service::{Service, testing::Cluster, tokio};
+use raft_service::{ClusterTime, Position, Service, StateMachine, testing::Cluster, tokio};
 
-use super::{Command, Output, State};
-use crate::{login::Login, routes};
+use super::{Command, EXPIRIES_MAX, Output, State};
+use crate::{login::Login, routes, user::UserCommand};
 
 /// Retries with the same key while the cluster has no leader.
 async fn write(address: &str, token: &str, key: &str, command: &Command) -> Output {
@@ -41,4 +41,30 @@ async fn a_hold_and_its_key_survive_the_loss_of_the_leader() {
     assert_eq!(write(&survivor, "ada-token", "first", &hold).await, Output::Held);
     assert_eq!(write(&survivor, "ada-token", "second", &hold).await, Output::Taken);
     assert_eq!(write(&survivor, "bob-token", "first", &hold).await, Output::Taken);
+}
+
+#[test]
+fn a_backlog_of_expired_holds_sells_no_seat_twice() {
+    let at = |seconds: u64| Position::default().with_time(ClusterTime(seconds * 1000));
+    let hold = |seat: &str, seconds| Command::Hold { seat: seat.into(), seconds };
+    let confirm = |seat: &str| Command::Confirm { seat: seat.into() };
+    let by = |user: &str, command| UserCommand { user: user.into(), command };
+    let mut state = State::default();
+    for number in 0..EXPIRIES_MAX {
+        state.apply(at(0), by("ada", hold(&format!("A{number}"), 1)));
+    }
+    for command in [hold("B1", 2), hold("B2", 2), confirm("B2")] {
+        state.apply(at(0), by("ada", command));
+    }
+
+    state.fire(at(2));
+    assert_eq!(state.seats.len(), 2, "B1 has expired, and waits for the next call");
+    assert_eq!(state.apply(at(2), by("ada", confirm("B1"))), Output::NotHeld);
+    assert_eq!(state.apply(at(2), by("bob", hold("B1", 60))), Output::Held);
+    assert_eq!(state.apply(at(2), by("bob", confirm("B1"))), Output::Sold { ticket: 2 });
+
+    state.fire(at(100));
+    for seat in ["B1", "B2"] {
+        assert_eq!(state.apply(at(100), by("eve", hold(seat, 60))), Output::Taken);
+    }
 }

@@ -1,4 +1,4 @@
-//! The samples of the guide: own keys, a secondary index, a unit test and the simulator.
+//! The samples of the guide: own keys, a secondary index and the simulator.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use raft_service::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Command, ITEMS, Shop, add, count};
+use super::{ITEMS, count};
 
 // ANCHOR: index
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -98,20 +98,6 @@ fn a_custom_key_can_refuse_a_stored_one() {
         store.view().range(Table::<Even, Order>::new("orders"), ..).unwrap().next().unwrap().unwrap_err();
     assert!(error.to_string().contains("its key has another type"), "{error}");
 }
-
-// ANCHOR: unit
-#[test]
-fn an_item_expires_at_its_deadline() -> StoreResult<()> {
-    let mut shop = Standalone::<Shop>::new();
-    shop.apply_at(ClusterTime(1000), add("pear"))?;
-    shop.apply_at(ClusterTime(1000), Command::Expire("pear".into(), 500))?;
-    shop.advance_to(ClusterTime(1499))?;
-    assert!(shop.view().get(ITEMS, "pear")?.is_some());
-    shop.advance_to(ClusterTime(1500))?;
-    assert!(shop.view().get(ITEMS, "pear")?.is_none());
-    Ok(())
-}
-// ANCHOR_END: unit
 
 #[test]
 fn an_error_undoes_only_its_own_command() {
