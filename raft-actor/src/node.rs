@@ -39,10 +39,10 @@ use crate::{
         sleep, timeout,
     },
     shutdown::ShutdownState,
-    state_machine::{BatchStateMachine, MachineType, Witness},
+    state_machine::{BatchStateMachine, DeadlineMeter, MachineType, Witness},
     status::{Evidence, StateDigest, Status},
     transport::Inbox,
-    types::{ClusterTime, GroupId, LogId, LogIndex, NodeId},
+    types::{ClusterTime, GroupId, LogId, LogIndex, NodeId, Role},
 };
 
 mod admission;
@@ -182,6 +182,7 @@ pub(crate) struct Shared {
     outboxes: outbox::Registry,
     key_refusals: keys::Refusals,
     failures: retry::Failures,
+    deadline_meter: Arc<DeadlineMeter>,
     pub(crate) turns: Arc<TurnSignals>,
     shutdown: Arc<ShutdownState>,
 }
@@ -192,7 +193,14 @@ impl Shared {
         let now = self.runtime.now();
         let mut failing_tasks = self.failures.by_name(now);
         failing_tasks.extend(self.outboxes.undelivered(now).map(|reason| ("outbox".to_owned(), reason)));
-        self.with_refusals(Status { failing_tasks, outboxes: self.outboxes.backlogs(), ..status })
+        self.with_refusals(Status {
+            failing_tasks,
+            outboxes: self.outboxes.backlogs(),
+            // A follower can lag.
+            has_overdue_deadlines: status.role == Role::Leader && self.deadline_meter.is_overdue(),
+            is_fire_slow: self.deadline_meter.is_fire_slow(now),
+            ..status
+        })
     }
 }
 

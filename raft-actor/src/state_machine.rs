@@ -16,6 +16,7 @@ mod batch;
 pub(crate) mod blame;
 mod budget;
 pub(crate) mod database;
+mod deadline_meter;
 pub(crate) mod digest;
 mod encoding;
 mod feed;
@@ -34,6 +35,7 @@ pub(crate) use budget::with_budget;
 #[doc(hidden)]
 pub use database::SharedMonitor;
 pub(crate) use database::{DatabaseFailure, DatabaseMonitor, DatabaseWork};
+pub(crate) use deadline_meter::DeadlineMeter;
 pub use digest::Digest;
 pub(crate) use digest::{build_id, build_of, executable_id};
 pub use encoding::{Encoding, check_command};
@@ -125,7 +127,9 @@ pub type StateMachineError = Box<dyn std::error::Error + Send + Sync>;
 ///
 /// * `next_deadline` depends only on the state. A snapshot contains everything that it needs.
 /// * `fire` follows the rules of `apply`. If it leaves something due, for example because an outbox is full,
-///   the node calls it again at each later entry, and at least once per second.
+///   the node calls it again at each later entry, and at least once per second. Until then, `apply` must
+///   compare each deadline with `at.time` itself.
+/// * A running service changes `fire` and `next_deadline` only behind [`Position::version`].
 ///
 /// Encoding and files:
 ///
@@ -208,7 +212,10 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
-    /// Does everything that is due at `at.time`, for example deletes expired locks.
+    /// Does what is due at `at.time`, for example deletes expired locks.
+    ///
+    /// Commands wait for this method, and during a backlog it runs before each of them. So handle a bounded
+    /// number of deadlines per call. Stop at a full outbox, or earlier if commands need room in it.
     ///
     /// The node calls this method before it applies the first entry whose time has reached
     /// [`StateMachine::next_deadline`]. This is the same entry on every node. If no client writes, the leader

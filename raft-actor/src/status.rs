@@ -150,6 +150,13 @@ pub struct Status {
     /// The same for `idempotency_user_keys_max`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_room_for_user_keys: bool,
+    /// Whether this node leads, and a deadline of its state machine has stayed due for ten seconds.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_overdue_deadlines: bool,
+    /// Whether slow calls of [`StateMachine::fire`](crate::StateMachine::fire) have recently taken a tenth of
+    /// this node's time.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_fire_slow: bool,
     /// The latest digests of the state since the node started, oldest first. [`Health`] compares them.
     #[serde(default)]
     pub digests: Vec<StateDigest>,

@@ -7,6 +7,7 @@ mod bad_peers;
 mod broken_snapshots;
 mod code_rules;
 mod core;
+mod deadline_backlogs;
 mod deadlines;
 mod divergence;
 mod durable;

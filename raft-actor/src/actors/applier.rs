@@ -53,7 +53,8 @@ use crate::{
         on_worker, sleep,
     },
     state_machine::{
-        Allowance, Records, SharedMonitor, StateMachineError, guarded, position_record, take_failed_outside,
+        Allowance, DeadlineMeter, Records, SharedMonitor, StateMachineError, guarded, position_record,
+        take_failed_outside,
     },
     storage::{SnapshotStorage, StorageError},
     types::{ClusterTime, LogId, LogIndex, Time},
@@ -115,6 +116,7 @@ impl Applier {
         contained: SnapshotMeta,
         is_durable: bool,
         config: &Config,
+        deadline_meter: Arc<DeadlineMeter>,
     ) -> Applier {
         let SnapshotMeta { last, time, membership, membership_log_id, size_bytes, .. } = contained;
         let watchdog = Watchdog::new(consensus.clone(), config);
@@ -138,6 +140,7 @@ impl Applier {
             reads: Vec::new(),
             batches: VecDeque::new(),
             next_deadline: None,
+            deadline_meter,
             new_conditions: Vec::new(),
             conditions: BTreeMap::new(),
             replay_end: LogId::ZERO,
@@ -454,6 +457,7 @@ struct Machine {
     read_time: ClusterTime,
     /// When the state machine has something to do, after the last applied entry.
     next_deadline: Option<ClusterTime>,
+    deadline_meter: Arc<DeadlineMeter>,
     /// These reads need none of the entries in `batches`.
     reads: Vec<Read>,
     batches: VecDeque<Committed>,
@@ -586,7 +590,8 @@ impl Machine {
             is_unreadable: false,
         };
         take_failed_outside();
-        let outcome = catch_unwind(AssertUnwindSafe(|| self.state_machine.apply_batch(&mut turn)));
+        let batch = AssertUnwindSafe(|| self.state_machine.apply_batch(&mut turn));
+        let outcome = self.deadline_meter.during(|| catch_unwind(batch));
         if !matches!(outcome, Ok(Ok(()))) {
             let (machine_type, is_outside) = (self.state_machine.machine_type(), take_failed_outside());
             // An error of a state machine in memory is its way to stop the node.
@@ -615,6 +620,7 @@ impl Machine {
         }
         self.applied = turn.last;
         self.next_deadline = self.state_machine.next_deadline();
+        self.deadline_meter.note_deadline(self.next_deadline, self.applied.1);
         let (rest, later) = (turn.entries.len(), turn.later.len());
         self.batches.drain(..self.batches.len() - later - usize::from(rest > 0));
         if rest > 0

@@ -40,7 +40,7 @@ use crate::{
         mailbox::Addr,
     },
     shutdown::{ActorGuard, ShutdownState},
-    state_machine::{SharedMonitor, build_id},
+    state_machine::{DeadlineMeter, SharedMonitor, build_id},
     storage::{LogStorage, SnapshotStorage},
     transport::Transport,
     types::{GroupId, HardState, LogId, LogIndex, NodeId, Term},
@@ -355,8 +355,9 @@ impl Parts {
             (storage, starter.start("snapshotter", Addr::new(0), snapshotter))
         });
         let snapshotter = snapshots.as_ref().map(|(_, snapshotter)| snapshotter.clone());
-        let applier =
-            Applier::new(state_machine, consensus.clone(), snapshots, contained, is_durable, &config);
+        let (deadline_meter, reports) = (starter.deadline_meter(), consensus.clone());
+        let meter = deadline_meter.clone();
+        let applier = Applier::new(state_machine, reports, snapshots, contained, is_durable, &config, meter);
         let applier = applier.lacking_restore(lacks_restore).replaying_to(raft.replay().applied_before_start);
         let rebuilder = initial_state.map(|state| Rebuilder::new(log_store.clone(), state, &config));
         let begun = applier.begun();
@@ -397,6 +398,7 @@ impl Parts {
             outboxes: Default::default(),
             key_refusals: Default::default(),
             failures: Default::default(),
+            deadline_meter,
             turns,
             config,
             shutdown,
@@ -430,6 +432,11 @@ struct ActorStarter {
 }
 
 impl ActorStarter {
+    fn deadline_meter(&self) -> Arc<DeadlineMeter> {
+        let runtime = self.runtime.clone();
+        DeadlineMeter::new(move || runtime.now())
+    }
+
     fn start<A: Actor>(&self, name: &'static str, mailbox: Addr<A::Message>, actor: A) -> Addr<A::Message> {
         let (consensus, shutdown) = (self.consensus.clone(), self.shutdown.clone());
         let guard = ActorGuard::new(name, &shutdown);

@@ -565,7 +565,12 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
     }
 
     fn next_deadline(&self) -> Option<ClusterTime> {
-        self.deadlines.first().map(|(deadline, _)| *deadline)
+        let due = self.deadlines.iter().take_while(|(deadline, _)| *deadline <= self.time);
+        let originals = due.filter_map(|(_, id)| match &self.slots.get(id)?.content {
+            Content::Serving(shard) => shard.original_deadline(),
+            _ => None,
+        });
+        originals.chain(self.deadlines.first().map(|(deadline, _)| *deadline)).min()
     }
 
     fn version(&self) -> u32 {

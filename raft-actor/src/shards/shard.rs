@@ -71,6 +71,12 @@ impl<S: Sharded> Shard<S> {
         Some(self.group_time.after(self.machine.next_deadline()?.since(self.time)))
     }
 
+    /// Does the same, but also returns times before the shard's last entry, which show the age of a backlog.
+    pub(super) fn original_deadline(&self) -> Option<ClusterTime> {
+        let overdue_ms = self.time.0.saturating_sub(self.machine.next_deadline()?.0);
+        Some(ClusterTime(self.next_deadline()?.0.saturating_sub(overdue_ms)))
+    }
+
     pub(super) fn snapshot(&mut self) -> Result<SnapshotView, StateMachineError> {
         self.snapshot_at(self.group_time)
     }

@@ -4,6 +4,8 @@
 
 use std::{cell::Cell, mem};
 
+use super::deadline_meter::FireCall;
+
 thread_local! {
     static HAS_FAILED_OUTSIDE: Cell<bool> = const { Cell::new(false) };
 }
@@ -16,10 +18,11 @@ impl Drop for Mark {
     }
 }
 
-/// Runs a part of `apply_batch` whose error or panic is not that of a command. This is public only for the
-/// store of `raft-service`.
+/// Runs a part of `apply_batch` whose error or panic is not that of a command, and counts its time as that of
+/// `fire`. This is public only for the store of `raft-service`.
 #[inline]
 pub fn outside_command<T, E>(work: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+    let _call = FireCall::begin();
     let mark = Mark;
     work().inspect(|_| mem::forget(mark))
 }

@@ -54,6 +54,8 @@ problems! {
     SessionsAreShared "sessions_are_shared",
     KeyIsIgnored "key_is_ignored",
     UserKeysFull "user_keys_full",
+    DeadlinesAreOverdue "deadlines_are_overdue",
+    FireIsSlow "fire_is_slow",
     WriteIsRepeated "write_is_repeated",
     InitialStateChanged "initial_state_changed",
     TablesAreUnlisted "tables_are_unlisted",

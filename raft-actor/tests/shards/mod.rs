@@ -5,6 +5,7 @@ mod backups;
 mod bank;
 pub(crate) mod cluster;
 mod counters;
+mod deadlines;
 mod feed;
 mod formats;
 mod forwarding;

@@ -140,6 +140,19 @@ impl Process {
                            Raise `idempotency_user_keys_max`, or lower `idempotency_key_lifetime`.";
             evidence.notices.insert(ProblemKind::UserKeysFull.name().to_owned(), message.to_owned());
         }
+        // A backlog can be deliberate, and must not block the rolling upgrade that fixes `fire`.
+        if evidence.groups.values().any(|it| it.has_overdue_deadlines) {
+            let message = "Deadlines are overdue by more than ten seconds, so `fire` runs before every \
+                           write. If it waits for room in an outbox, run `raftctl outbox`, and check the \
+                           receiver. Otherwise, check that `fire` removes what is due.";
+            evidence.notices.insert(ProblemKind::DeadlinesAreOverdue.name().to_owned(), message.to_owned());
+        }
+        if evidence.groups.values().any(|it| it.is_fire_slow) {
+            let message = "The application's `fire` is slow, and delays reads and writes. Let each call \
+                           handle a bounded number of deadlines, and stop at a full outbox. Change `fire` \
+                           only behind `at.version`.";
+            evidence.notices.insert(ProblemKind::FireIsSlow.name().to_owned(), message.to_owned());
+        }
         evidence.framework_version = Some(FRAMEWORK_VERSION.to_owned());
         evidence.build = Some(build_id());
         evidence.unix_ms = Some(now());
