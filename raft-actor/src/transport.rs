@@ -141,7 +141,6 @@ pub enum TransportError {
     Unreachable { peer: NodeId, address: String, source: Box<dyn std::error::Error + Send + Sync> },
     /// The peer's process is not running: its machine has answered that nothing listens at the address. If
     /// the peer is the leader, its followers start an election without waiting for the election timeout.
-    /// If `address` has a name, the IP address can follow it.
     #[error("node {peer} is not running: nothing listens at {address}")]
     NotListening { peer: NodeId, address: String },
     /// The peer responded, but rejected the connection.

@@ -64,10 +64,10 @@ fn a_node_follows_the_dns_records_of_a_peer_and_tries_each_address() {
 }
 
 #[test]
-fn the_logs_show_what_the_name_of_a_peer_port_means_on_each_side() {
+fn the_log_shows_that_the_name_of_a_peer_port_means_loopback() {
     let (mut cluster, _shim) = pair("two.test 127.0.0.2 0");
     let port = cluster.ports[1];
-    cluster.wait_for_log(1, &format!("nothing listens at two.test:{port} (127.0.0.2:{port})"));
+    cluster.wait_for_log(1, &format!("nothing listens at two.test:{port}"));
     cluster.kill(2);
     cluster.flags.push(format!("--address=localhost:{port}"));
     cluster.variables.remove(&2);

@@ -257,8 +257,7 @@ pub async fn connecting_to_an_unused_address_fails_in_time(fixture: &mut impl Tr
             TransportError::Unreachable { peer, address: tried, .. }
             | TransportError::NotListening { peer, address: tried },
         ) => {
-            let is_named = peer == NodeId(107) && tried.starts_with(&address);
-            assert!(is_named, "the error contains the node and its address, not node {peer} at {tried}");
+            assert_eq!((peer, tried), (NodeId(107), address), "the error contains the node and its address");
         }
         other => panic!("no node listens at {address}, but the result was {other:?}"),
     }
