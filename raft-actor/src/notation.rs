@@ -214,6 +214,7 @@ pub fn show_input(node: NodeId, input: &Input) -> Option<String> {
         Input::ApplyFailed { failure } => format!("fails to apply {}", failure.entry.index),
         Input::StateLost => "has lost its state".to_owned(),
         Input::ApplyBegun { index } => format!("has begun to apply {index}"),
+        Input::Forwarded { peer } => format!("gets writes from n{peer}"),
         Input::StepDown => "steps down".to_owned(),
         Input::StateRebuilt { .. } => "has rebuilt its state".to_owned(),
         Input::SkipCommand { index, .. } => format!("is asked to skip {index}"),

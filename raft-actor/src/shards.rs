@@ -45,6 +45,7 @@ mod migration;
 mod mismatch;
 mod missing;
 mod node;
+mod part_size;
 mod peers;
 mod removal;
 mod repair;

@@ -261,8 +261,8 @@ pub struct PeerStatus {
     /// caught up.
     #[serde(default)]
     pub fenced: bool,
-    /// Whether the peer has last reported [`Status::is_behind`].
-    #[serde(skip)]
+    /// Whether the peer has reported [`Status::is_behind`], or has owed a reply for `request_timeout`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_behind: bool,
     /// The newest version of the application's commands that the peer can apply. 0 if the peer has not
     /// reported it in this term.

@@ -112,13 +112,13 @@ fn a_command_below_the_request_timeout_fails_no_request() {
 
 #[test]
 fn a_leader_task_with_a_longer_command_does_not_keep_the_leadership_circling() {
-    for millis in [5500, 8000, 40_000] {
+    for (millis, elections_max) in [(5500, 2), (8000, 2), (30_000, 8)] {
         simulate(millis, async |simulator| {
             let (test, [leader, ..]) = start(&simulator, true).await;
             let first = term(&test, leader).await;
             // The task restarts with each leader, once that one serves.
             let mut written_in = 0;
-            for _ in 0..300 {
+            for _ in 0..500 {
                 let node = test.node(test.cluster.leader().await.0);
                 let status = node.status().await;
                 if status.term.0 > written_in && status.applied_index == status.last_log_id.index {
@@ -127,22 +127,23 @@ fn a_leader_task_with_a_longer_command_does_not_keep_the_leadership_circling() {
                 }
                 test.cluster.sleep(SECOND).await;
             }
-            assert!(term(&test, leader).await - first <= 3, "{millis}: {}", term(&test, leader).await);
+            let elections = term(&test, leader).await - first;
+            assert!(elections <= elections_max, "{millis}: {elections}");
             assert_eq!(test.node(leader).write(0).await, Ok(()));
         });
     }
 }
 
 #[test]
-fn a_leader_that_has_been_slow_before_still_gives_up_after_a_longer_hang() {
+fn one_long_hang_only_doubles_the_wait_at_the_next_one() {
     simulate(1, async |simulator| {
         let (test, [leader, ..]) = start(&simulator, true).await;
-        let _ = test.node(leader).write(8000).await;
-        test.cluster.sleep(SECOND * 30).await;
+        let _ = test.node(leader).write(60_000).await;
+        test.cluster.sleep(SECOND * 120).await;
         let leader = test.cluster.leader().await;
         test.machines.machine(leader).set_work_time(SECOND * 3600..=SECOND * 3600);
         let _ = test.node(leader.0).write(0).await;
-        test.cluster.sleep(SECOND * 13).await;
+        test.cluster.sleep(SECOND * 7).await;
         assert_ne!(leader_of(&test, leader.0).await, Some(leader.0));
         assert_eq!(test.node(leader.0).write(0).await, Ok(()));
     });
@@ -172,25 +173,32 @@ fn health_waits_until_a_restarted_node_has_applied_what_it_had_and_what_it_has_m
 #[test]
 fn health_fails_while_a_node_falls_behind_by_the_request_timeout() {
     simulate(1, async |simulator| {
-        let mut test = TestCluster::with(&simulator, Config::default(), || Timed);
-        let leader = test.start_all().await.0;
-        let slow = NodeId(leader % 3 + 1);
-        test.cluster.sleep(SECOND).await;
-        // A slow disk of a store would have this effect.
-        test.machines.machine(slow).set_work_time(SECOND * 2..=SECOND * 2);
-        for _ in 0..2000 {
-            test.node(leader).write(0).await.unwrap();
-            test.cluster.sleep(SECOND / 100).await;
+        let (test, [leader, slow, _]) = start(&simulator, true).await;
+        // This node applies about 60 entries per second, as if its store had a slow disk.
+        test.machines.machine(NodeId(slow)).set_work_time(SECOND..=SECOND);
+        for (per_second, problem) in [(10, None), (150, Some(Cause::CatchingUp))] {
+            for _ in 0..per_second * 30 {
+                test.node(leader).write(0).await.unwrap();
+                test.cluster.sleep(SECOND / per_second).await;
+            }
+            for _ in 0..10 {
+                assert_eq!(problem_of(&test, slow).await, problem);
+                test.cluster.sleep(SECOND).await;
+            }
         }
-        assert_eq!(problem_of(&test, slow.0).await, None, "this node keeps up");
-        test.machines.machine(slow).set_work_time(SECOND * 4..=SECOND * 4);
-        let mut has_failed = false;
-        for _ in 0..100 {
-            test.node(leader).write(0).await.unwrap();
-            test.cluster.sleep(SECOND / 5).await;
-            has_failed |= problem_of(&test, slow.0).await == Some(Cause::CatchingUp);
+    });
+}
+
+#[test]
+fn health_waits_for_the_entries_that_have_arrived_during_a_replay() {
+    simulate(1, async |simulator| {
+        let (test, [leader, restarted, _]) = replaying(&simulator).await;
+        // These take 20 s again, but each batch passes the state machine in less than a second.
+        fill_log(&test, leader).await;
+        while problem_of(&test, restarted).await.is_some() {
+            test.cluster.sleep(SECOND / 10).await;
         }
-        assert!(has_failed);
+        assert!(test.node(restarted).status().await.applied_index.0 > 3500);
     });
 }
 

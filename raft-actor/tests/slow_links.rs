@@ -9,6 +9,7 @@ use raft_actor::{
     entry::SnapshotView,
     runtime::{Runtime, sleep},
     state_machine::{Position, StateMachine, StateMachineError},
+    status::Health,
 };
 use raft_actor_testkit::{MemoryLog, MemorySnapshots, Network, SimRuntime};
 
@@ -171,6 +172,23 @@ fn a_burst_of_large_entries_causes_no_election() {
 }
 
 #[test]
+fn health_fails_while_few_large_entries_wait_for_a_link() {
+    simulate(1, async |simulator| {
+        let site = Site::start(simulator, 1, 0).await;
+        site.network.bandwidth(2 * MBIT);
+        join_all((0..100).map(|_| site.leaders()[0].write(vec![0; 25_000].into()))).await;
+        let is_healthy = async || {
+            let nodes = site.processes.iter().map(async |(it, nodes)| (nodes[0].id(), it.evidence().await));
+            Health::of(&join_all(nodes).await.into_iter().collect()).is_healthy()
+        };
+        sleep(&*site.simulator, SECOND).await;
+        assert!(!is_healthy().await);
+        sleep(&*site.simulator, SECOND * 6).await;
+        assert!(is_healthy().await);
+    });
+}
+
+#[test]
 fn a_burst_of_forwarded_writes_causes_no_election() {
     simulate(1, async |simulator| {
         let site = Site::start(simulator, 1, 0).await;
@@ -188,6 +206,8 @@ fn a_follower_does_not_apply_a_skipped_command_whose_decision_is_in_a_later_part
     simulate(1, async |simulator| {
         let site = Site::start(simulator, 1, 0).await;
         site.network.detach(RECEIVER);
+        // The probe carries only this entry.
+        site.leaders()[0].write(Bytes::new()).await.unwrap();
         let results = join_all([1, 0].map(|it| site.leaders()[0].write(vec![it; 40_000].into()))).await;
         assert_eq!((results[0].is_ok(), results[1].is_ok()), (false, true));
         site.network.bandwidth(10 * MBIT);

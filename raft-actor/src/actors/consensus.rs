@@ -346,6 +346,7 @@ impl Consensus {
         }
         match message {
             Message::ForwardWrites(forward) => {
+                inputs.push(Input::Forwarded { peer: from });
                 clients.receive_writes(from, forward, raft, peers, now);
             }
             Message::ForwardWritesReply(reply) => clients.forwarding.writes_answered(reply),

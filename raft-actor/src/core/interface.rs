@@ -242,6 +242,9 @@ pub enum Input {
     /// a follower for a read index, and is at least as recent.
     #[doc(hidden)]
     ApplyBegun { index: LogIndex },
+    /// A follower has forwarded writes. On a slow link, its replies wait behind them.
+    #[doc(hidden)]
+    Forwarded { peer: NodeId },
 }
 
 /// Something to do. Carry out effects in the order in which the core returns them.

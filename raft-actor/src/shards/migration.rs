@@ -225,8 +225,8 @@ impl Migrations {
     async fn copy(&self, transfer: Transfer<'_>, source: Target) -> Result<(), Error> {
         let (shard, generation) = (source.shard, source.owner.generation + 1);
         let ShardCopy { bytes, checksum } = transfer.fetch().await?;
-        for (number, part) in bytes.chunks(self.router.part_bytes() as usize).enumerate() {
-            let install = Step::Install { is_first: number == 0, part: bytes.slice_ref(part) };
+        for (number, part) in self.router.part_size().split(bytes.clone()).enumerate() {
+            let install = Step::Install { is_first: number == 0, part };
             self.step(shard, generation, install).await?;
             self.router.note_progress(self.replica.group());
         }

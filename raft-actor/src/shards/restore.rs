@@ -212,9 +212,9 @@ impl Router {
     }
 
     pub(super) async fn install(&self, target: Target, is_start: bool, data: Bytes) -> Result<(), MapError> {
-        for (number, part) in data.chunks(self.part_bytes() as usize).enumerate() {
+        for (number, part) in self.part_size().split(data).enumerate() {
             let is_first: bool = is_start && number == 0;
-            self.send_step(target, BackupRequest::Install { is_first, part: data.slice_ref(part) }).await?;
+            self.send_step(target, BackupRequest::Install { is_first, part }).await?;
         }
         Ok(())
     }

@@ -10,6 +10,7 @@ use tokio::sync::OnceCell;
 
 use super::{
     data_group::{GroupCommand, Step},
+    part_size::PartSize,
     replica::Replica,
     requests::{Reply, Request},
     routing::{Outcome, Router, Target, WAIT_MAX},
@@ -24,9 +25,6 @@ use crate::{
     state_machine::guarded,
     types::{GroupId, NodeId, ShardId},
 };
-
-/// The size of the parts in which a shard is copied. Writes to other shards can run between two parts.
-const PART_BYTES: u64 = 256 << 10;
 
 /// The snapshot of a frozen shard, as one node has written it.
 pub(super) struct ShardCopy {
@@ -175,8 +173,8 @@ pub(super) fn export(offset: u64, bytes_max: u64) -> Request {
 }
 
 impl Router {
-    pub(super) fn part_bytes(&self) -> u64 {
-        PART_BYTES.min(self.config.command_bytes_max.div_ceil(2))
+    pub(super) fn part_size(&self) -> PartSize<'_> {
+        PartSize::new(self.runtime(), &self.config)
     }
 
     /// Called when a part of a shard has reached `group`.
@@ -245,9 +243,9 @@ impl Router {
         source: Target,
         part: impl Fn(u64, u64) -> Request,
     ) -> Result<ShardCopy, String> {
-        let bytes_max: u64 = if node == self.groups.id() { u64::MAX } else { self.part_bytes() };
-        let mut bytes: BytesMut = BytesMut::new();
+        let (mut bytes, mut part_size) = (BytesMut::new(), self.part_size());
         loop {
+            let bytes_max = if node == self.groups.id() { u64::MAX } else { part_size.next_bytes() };
             let request: Request = part(bytes.len() as u64, bytes_max);
             let (part, size, checksum) = match self.send_to_node(node, source, request).await {
                 Ok(Reply::Part { part, size, checksum }) => (part, size, checksum),

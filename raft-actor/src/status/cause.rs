@@ -147,7 +147,7 @@ pub(super) fn replication(status: &Status, leader: &Status) -> Option<Cause> {
     let has_members = status.membership_log_id == leader.membership_log_id
         && peer.match_index >= leader.membership_log_id.index;
     let is_current = is_recorded && has_members && peer.snapshot.is_none() && keeps_up(peer, leader);
-    (!is_current).then_some(Cause::CatchingUp)
+    (!is_current || peer.is_behind).then_some(Cause::CatchingUp)
 }
 
 /// Returns whether a peer can acknowledge a new entry soon.

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use raft_actor::{
-    ClientConfig, GroupId, NodeId, ShardId,
+    ClientConfig, Config, GroupId, NodeId, Position, Queries, SerdeMachine, ShardId, Sharded, StateMachine,
     sessions::{SessionCommand, SessionLimits, SessionOutput},
     shards::{MapChange, shard_of},
 };
+use serde::{Deserialize, Serialize};
 
 use super::{
     cluster::{Cluster, NODES, join},
@@ -243,5 +245,58 @@ fn a_long_move_that_makes_progress_raises_no_alarm() {
         }
         let simulated = cluster.runtime.now().since(began);
         assert!(simulated > Duration::from_secs(40), "the move is long enough for this test: {simulated:?}");
+    });
+}
+
+/// Keeps its commands, all in shard 0.
+#[derive(Default, Serialize, Deserialize)]
+struct Blobs(Vec<Bytes>);
+
+impl StateMachine for Blobs {
+    type Command = Bytes;
+    type Output = ();
+
+    fn apply(&mut self, _: Position, blob: Bytes) {
+        self.0.push(blob);
+    }
+}
+
+impl Queries for Blobs {
+    type Query = ();
+    type Answer = usize;
+
+    fn answer(&self, (): ()) -> usize {
+        self.0.len()
+    }
+}
+
+impl Sharded for Blobs {
+    fn command_key(_: &Bytes) -> Option<impl AsRef<[u8]>> {
+        Some([key_in(0)])
+    }
+
+    fn query_key((): &()) -> Option<impl AsRef<[u8]>> {
+        Some([key_in(0)])
+    }
+}
+
+#[test]
+fn a_move_over_slow_links_causes_no_election() {
+    simulate(1, async |simulator| {
+        let (cluster, mut nodes) = (Cluster::new(&simulator), Vec::new());
+        cluster.configure(|config| *config = Config::default());
+        for id in NODES {
+            nodes.push(cluster.restart_as::<SerdeMachine<Blobs>>(id).await);
+        }
+        cluster.sleep(5000).await;
+        let (groups, node) = &nodes[0];
+        node.write(vec![0; 1 << 20].into()).await.unwrap();
+        let terms = async || Vec::from_iter(groups.status().await.into_values().map(|it| it.term));
+        let before = terms().await;
+        cluster.network.bandwidth(250_000);
+        node.change(move_to(2)).await.unwrap();
+        cluster.sleep(15_000).await;
+        assert!(node.map().await.unwrap().is_settled());
+        assert_eq!((node.query(()).await, terms().await), (Ok(1), before));
     });
 }

@@ -15,7 +15,7 @@ use crate::{
     entry::{Entries, LogState, SnapshotMeta},
     membership::Membership,
     message::{Message, ReadId},
-    status::Status,
+    status::{PeerStatus, Status},
     types::{ClusterTime, GroupId, HardState, LogId, LogIndex, NodeId, Role, Term, Time},
 };
 
@@ -246,8 +246,8 @@ pub(super) struct Disk {
 /// Otherwise, a slow state machine could fill the memory with waiting entries.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Applying {
-    /// For each [`Effect::Apply`](crate::core::Effect::Apply), its last index, size in bytes and time.
-    pub(super) batches: VecDeque<(LogIndex, u64, Time)>,
+    /// For each [`Effect::Apply`](crate::core::Effect::Apply), the last index and the size in bytes.
+    pub(super) batches: VecDeque<(LogIndex, u64)>,
     pub(super) bytes: u64,
     /// When the state machine has something to do, see [`Input::Deadline`](crate::core::Input::Deadline).
     pub(super) deadline: Option<ClusterTime>,
@@ -257,8 +257,12 @@ pub(super) struct Applying {
     pub(super) backlog_end: LogIndex,
     /// The leader's commit index when this node last found a leader, or restored its snapshot.
     pub(super) missed: LogIndex,
-    /// The longest of the recent hangs that have ended, and when the node forgets it.
-    pub(super) recent_hang: (Duration, Time),
+    /// A committed entry, and since when it waits for the state machine.
+    pub(super) timed: Option<(LogIndex, Time)>,
+    /// Whether the timed entry before it has waited for `request_timeout`.
+    pub(super) was_late: bool,
+    /// How long this node would wait for a command as the leader, and until when that holds.
+    pub(super) hang_limit: (Duration, Time),
     /// Whether the state machine pauses for the work on a large state, or catches up after that.
     pub(super) is_housekeeping: bool,
 }
@@ -550,6 +554,10 @@ impl Protocol {
         let leadership = self.leadership();
         let peers = leadership.into_iter().flat_map(|leadership| &leadership.peers);
         let receiving = self.snapshots.receiving.as_ref();
+        let describe = |peer: &Progress| PeerStatus {
+            is_behind: self.is_peer_behind(peer),
+            ..peer.status(last.index, now)
+        };
         Status {
             id: self.id,
             incarnation: self.identity.incarnation,
@@ -573,7 +581,7 @@ impl Protocol {
             membership: self.membership().clone(),
             membership_log_id: self.membership_log_id(),
             version: self.readiness().version,
-            peers: peers.map(|(peer, progress)| (*peer, progress.status(last.index, now))).collect(),
+            peers: peers.map(|(peer, progress)| (*peer, describe(progress))).collect(),
             transfer: leadership.and_then(|leadership| leadership.transfer.as_ref()).map(|it| it.to),
             election_in: leadership.is_none().then(|| self.elections.deadline.since(now)),
             disk_stalled_for: self.disk_stalled_for(now),

@@ -91,6 +91,7 @@ impl Protocol {
             Input::ApplyFailed { failure } => self.apply_failed(failure),
             Input::StateRebuilt { was_slow } => self.state_rebuilt(was_slow),
             Input::ApplyBegun { index } => self.leader_first.begun = Some(index),
+            Input::Forwarded { peer } => self.peer_forwarded(peer),
             Input::StepDown => self.become_follower(self.term(), None),
             Input::StateLost => self.state_lost(),
             Input::SkipCommand { id, index } => self.skip_command(id, index),
@@ -117,6 +118,7 @@ impl Protocol {
         self.lift_fence();
         self.advance_commit();
         self.watch_disk();
+        self.watch_backlog();
         self.continue_change();
         self.record_incarnations();
         if self.config.self_repair {

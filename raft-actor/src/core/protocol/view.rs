@@ -83,7 +83,7 @@ impl Protocol {
             only_empty: peer.only_empty,
             is_ready: self.is_ready(peer),
             is_blocked: peer.readiness.needs_snapshot == Some(Readiness::BLOCKED),
-            is_behind: peer.is_behind,
+            is_behind: self.is_peer_behind(peer),
             is_close,
             is_intact: !(is_rebuilding || peer.is_disconnected || peer.is_fenced),
             is_ahead: self.is_overtaken_by(peer),

@@ -6,8 +6,8 @@
 //! A follower declines leadership after half of the time after which a leader gives it up. So if one command
 //! is slow on every node, the leader finds no successor, and stays. That does not hold if it
 //! [applies first](super::leader_first), because the followers have not begun the command. But each
-//! node applies that command in the end, and so learns how long a command can take. A leader then waits twice
-//! as long. Otherwise, a leader task that writes such a command would move the leadership without end.
+//! node applies that command in the end, and then doubles the time that it would wait as the leader.
+//! Otherwise, a leader task that writes such a command would move the leadership without end.
 
 use std::time::Duration;
 
@@ -29,20 +29,24 @@ impl Protocol {
         (silence >= self.config.request_timeout).then_some(silence)
     }
 
-    /// Returns whether the state machine hangs, but has recently recovered from a similar hang.
+    /// Returns whether the state machine hangs at a command that a successor would have to begin anew, and
+    /// recent hangs have ended after a similar time.
     pub(super) fn awaits_slow_command(&self) -> bool {
-        self.apply_stalled_for(self.now).is_some_and(|it| it / 2 < self.recent_hang())
+        self.apply_stalled_for(self.now).is_some_and(|it| it < self.hang_limit())
+            && self.is_applying_first()
             && self.has_usable_state()
     }
 
-    fn recent_hang(&self) -> Duration {
-        let (length, until) = self.applying.recent_hang;
-        if self.now < until { length } else { Duration::ZERO }
+    fn hang_limit(&self) -> Duration {
+        let (limit, until) = self.applying.hang_limit;
+        if self.now < until { limit } else { self.config.request_timeout }
     }
 
     pub(super) fn apply_resumed(&mut self) {
         if let Some(length) = self.apply_stalled_for(self.now) {
-            self.applying.recent_hang = (length.max(self.recent_hang()), self.now.after(HANG_MEMORY));
+            // The cause may be on this machine, so one long hang must not cause a long wait.
+            let limit = length.min(self.hang_limit()).saturating_mul(2).max(self.hang_limit());
+            self.applying.hang_limit = (limit, self.now.after(HANG_MEMORY));
         }
         self.applying.blocked_since = None;
         self.applying.backlog_end = self.applicable_index();

@@ -9,15 +9,39 @@
 
 use std::time::Duration;
 
-use super::state::Protocol;
+use super::{
+    progress::Progress,
+    state::{Applying, Protocol},
+};
 use crate::types::{LogIndex, Time};
 
 impl Protocol {
     pub(crate) fn is_behind(&self, now: Time) -> bool {
-        let oldest = self.applying.batches.front();
-        oldest.is_some_and(|(.., since)| now.since(*since) >= self.config.request_timeout)
-            || self.has_backlog_through(self.applying.missed)
-            || self.is_replaying()
+        let Applying { timed, was_late, missed, .. } = self.applying;
+        let is_late = timed.is_some_and(|(index, since)| {
+            (was_late || now.since(since) >= self.config.request_timeout) && self.has_backlog_through(index)
+        });
+        (is_late || self.has_backlog_through(missed) || self.is_replaying()) && !self.is_log_full()
+    }
+
+    /// The same for a peer. It can't see the entries that still wait for the link.
+    pub(super) fn is_peer_behind(&self, peer: &Progress) -> bool {
+        peer.is_behind
+            || peer.oldest_sent().is_some_and(|at| self.now.since(at) >= self.config.request_timeout)
+    }
+
+    /// Times the last committed entry, and then the one that is last by then.
+    #[inline]
+    pub(super) fn watch_backlog(&mut self) {
+        let (applied, last) = (self.applied_index, self.commit_index.min(self.log.flushed()));
+        if applied >= last {
+            (self.applying.timed, self.applying.was_late) = (None, false);
+            return;
+        }
+        if let Some((_, since)) = self.applying.timed.take_if(|(index, _)| *index <= applied) {
+            self.applying.was_late = self.now.since(since) >= self.config.request_timeout;
+        }
+        self.applying.timed.get_or_insert((last, self.now));
     }
 
     /// The next AppendEntries message says how much this node has missed.

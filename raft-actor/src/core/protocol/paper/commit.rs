@@ -83,7 +83,7 @@ impl Protocol {
             let bytes = entries.size_bytes();
             self.mark_log_size();
             self.dispatched_index = LogIndex(self.dispatched_index.0 + entries.len() as u64);
-            self.applying.batches.push_back((self.dispatched_index, bytes, self.now));
+            self.applying.batches.push_back((self.dispatched_index, bytes));
             self.applying.bytes += bytes;
             self.snapshots.dispatched_bytes += bytes;
             self.effects.push(Effect::Apply(entries));
@@ -95,7 +95,7 @@ impl Protocol {
         self.applied_index = self.applied_index.max(index.min(self.dispatched_index));
         let applied = self.applied_index;
         self.commit_to(applied);
-        while let Some((_, bytes, _)) = self.applying.batches.pop_front_if(|(last, ..)| *last <= applied) {
+        while let Some((_, bytes)) = self.applying.batches.pop_front_if(|(last, _)| *last <= applied) {
             self.applying.bytes -= bytes;
         }
         self.take_snapshot_if_due();

@@ -286,13 +286,21 @@ impl Protocol {
         }
     }
 
+    /// A node forwards writes only while it hears from its leader, so they count as an answer.
+    pub(super) fn peer_forwarded(&mut self, peer: NodeId) {
+        let now = self.now;
+        if let Some(peer) = self.leadership_mut().and_then(|it| it.peers.get_mut(&peer)) {
+            peer.forwarded_at = Some(now);
+        }
+    }
+
     /// Returns whether a quorum has answered this leader within the longest election timeout.
     fn is_in_contact_with_quorum(&self) -> bool {
         let Some(leadership) = self.leadership() else { return false };
         // ANCHOR: majority
         self.membership().has_quorum(|node| {
             let peer = leadership.peers.get(&node);
-            let last_reply = peer.map(|peer| peer.last_reply().unwrap_or(leadership.elected_at));
+            let last_reply = peer.map(|peer| peer.last_heard().unwrap_or(leadership.elected_at));
             node == self.id
                 || last_reply.is_some_and(|reply| self.now.since(reply) < self.config.election_timeout_max)
         })

@@ -10,7 +10,7 @@ use std::{collections::VecDeque, time::Duration};
 use super::{catch_up_retention::Retention, failure_reports::Report, snapshot_transfer::SnapshotTransfer};
 use crate::{
     config::Config,
-    message::{AppendEntries, Readiness},
+    message::{AppendEntries, PART_BYTES, Readiness},
     status::{PeerState, PeerStatus},
     types::{LogIndex, Time},
 };
@@ -66,7 +66,9 @@ pub(super) struct Progress {
     pub(super) report: Option<Box<Report>>,
     /// When the leader last received a reply from the peer in this term.
     last_reply: Option<Time>,
-    /// The first and the last time since that reply at which an empty node with the peer's id has replied.
+    /// When the peer last forwarded writes.
+    pub(super) forwarded_at: Option<Time>,
+    /// The first and the last time since its reply at which an empty node with the peer's id has replied.
     pub(super) only_empty: Option<(Time, Time)>,
     /// Whether the link to the peer has broken since that reply.
     pub(super) is_disconnected: bool,
@@ -104,9 +106,18 @@ impl Progress {
         self.last_reply.is_some_and(|reply| now.since(reply) < timeout)
     }
 
+    /// Returns when the oldest unacknowledged entries were sent.
+    pub(super) fn oldest_sent(&self) -> Option<Time> {
+        self.inflight.front().map(|(.., sent)| *sent)
+    }
+
     /// Returns when the peer last replied to this leader.
     pub(super) fn last_reply(&self) -> Option<Time> {
         self.last_reply
+    }
+
+    pub(super) fn last_heard(&self) -> Option<Time> {
+        self.last_reply.max(self.forwarded_at)
     }
 
     /// Records a reply to a heartbeat round. Returns `false` if the round began before the peer was added:
@@ -167,7 +178,9 @@ impl Progress {
 
     /// Returns the approximate size limit for the entries of one message, in bytes.
     pub(super) fn append_bytes_max(&self, config: &Config) -> u64 {
-        if self.is_catching_up { config.append_bytes_max / CATCH_UP_SHARE } else { config.append_bytes_max }
+        let bytes = config.append_bytes_max / if self.is_catching_up { CATCH_UP_SHARE } else { 1 };
+        // The reply to the first part of a probe would make the leader send the other parts again.
+        if self.state == PeerState::Probe { bytes.min(PART_BYTES) } else { bytes }
     }
 
     /// Returns whether the next `count` entries should wait, so that later entries can go in the same

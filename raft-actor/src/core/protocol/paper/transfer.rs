@@ -74,7 +74,7 @@ impl Protocol {
         // result. With several groups, the choice depends on the group.
         let order = |node: NodeId| self.group.map_or(node.0, |_| self.turn_of(node, self.id).0.into());
         let best = able.max_by_key(|(node, peer)| {
-            let serves = !peer.is_behind && self.is_close(peer);
+            let serves = !self.is_peer_behind(peer) && self.is_close(peer);
             (
                 !peer.is_disconnected,
                 serves,

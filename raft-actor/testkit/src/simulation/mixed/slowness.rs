@@ -10,7 +10,7 @@ use super::{
     counters::KEYS,
     episode::SETTLING_TIME,
     ingredients::{
-        Ingredient::{LongReplay, PlannedTransfer, SlowCommand, SlowLinks, SlowTask},
+        Ingredient::{LongReplay, PlannedTransfer, Shards, SlowCommand, SlowLinks, SlowTask},
         SLOWNESS,
     },
 };
@@ -193,7 +193,9 @@ impl Cluster<'_> {
             join_all((0..count).map(|it| self.write_padded(&server, it % keys, vec![1; bytes].into()))).await;
         };
         self.network.bandwidth(bytes_per_second);
-        self.expect_elections(0, "a burst of large entries", write(30, KEYS, LARGE_BYTES)).await;
+        // One entry of each busy group can together take longer than an election timeout.
+        let most = if self.recipe.has(Shards) { 2 * self.layout.borrow().len() as u64 } else { 0 };
+        self.expect_elections(most, "a burst of large entries", write(30, KEYS, LARGE_BYTES)).await;
         self.settle().await;
         self.network.bandwidth(0);
         let compaction = async {
