@@ -382,6 +382,8 @@ fn a_group_can_leave_beside_an_older_release_or_a_hanging_node() {
             }
             // A group that never starts can't list its copies.
             cluster.crash(NodeId(3));
+            // That node may have led the group of the map.
+            cluster.sleep(1000).await;
             node.change(join(4, &[3])).await.unwrap();
             cluster.sleep(3000).await;
             node.change(leave(4)).await.unwrap();
