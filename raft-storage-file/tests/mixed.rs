@@ -57,6 +57,14 @@ fn a_group_regains_its_size_after_a_removed_node_has_become_a_successor() {
 }
 
 #[test]
+fn slowness_causes_no_outage() {
+    // In seed 167, a turn begins during a slow command.
+    let mut coverage = Coverage::default();
+    [2, 11, 16, 167].into_iter().for_each(|seed| coverage.add(&run(seed).0.coverage));
+    assert!(coverage.to_string().contains("large snapshots sent over slow links"), "{coverage}");
+}
+
+#[test]
 fn a_mixed_run_depends_only_on_its_seed() {
     assert_eq!(run(1), run(1));
 }

@@ -19,6 +19,7 @@ mod openapi;
 mod panics_and_stops;
 mod public_certificate;
 mod public_routes;
+mod readiness;
 mod remote;
 mod remote_commands;
 #[cfg(target_os = "linux")]

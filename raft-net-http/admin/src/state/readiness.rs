@@ -19,16 +19,17 @@ const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long all callers share one result.
 const SHARED_FOR: Duration = Duration::from_millis(500);
 
-/// The result of the last check, and when it began.
+/// The result of the last check, and until when it holds.
 #[derive(Default)]
 pub(crate) struct Readiness(Mutex<Option<(Instant, Result<(), String>)>>);
 
 impl Readiness {
     /// Returns a recent result of [`read_all`].
     pub(crate) async fn check(&self, process: &Process) -> Result<(), String> {
+        let arrived = Instant::now();
         let mut last = self.0.lock().await;
-        if let Some((began, result)) = &*last
-            && began.elapsed() < SHARED_FOR
+        if let Some((until, result)) = &*last
+            && arrived < *until
         {
             return result.clone();
         }
@@ -37,7 +38,8 @@ impl Readiness {
             Err(reason) => Err(with_place(process, reason).await),
             ready => ready,
         };
-        *last = Some((began, result.clone()));
+        // The callers that have waited for a slow check share it. Otherwise, each would wait for all others.
+        *last = Some(((began + SHARED_FOR).max(Instant::now()), result.clone()));
         result
     }
 }

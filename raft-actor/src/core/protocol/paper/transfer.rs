@@ -101,6 +101,10 @@ impl Protocol {
         let wait_max = self.config.election_timeout_max / 2;
         let to_apply = if is_planned { last } else { self.commit_index.min(self.log.flushed()) };
         let has_answered = self.applied_index >= to_apply || !self.can_serve();
+        if is_planned && self.is_applying_first() {
+            // The successor would begin the same command anew, and its clients would get no response.
+            return;
+        }
         let Some(leadership) = self.leadership_mut() else { return };
         let Some(transfer) = &mut leadership.transfer else { return };
         let is_ready = leadership.peers.get(&transfer.to).is_some_and(|peer| peer.match_index() == last);

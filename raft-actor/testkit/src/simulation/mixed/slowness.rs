@@ -70,7 +70,13 @@ impl Cluster<'_> {
             }
             self.settle().await;
             self.check_data().await;
+            // A later replay would add up these commands, and look like one long hang.
+            self.take_snapshots().await;
         }
+    }
+
+    async fn take_snapshots(&self) {
+        join_all(self.running().iter().flat_map(Process::replicas).map(async |it| it.snapshot().await)).await;
     }
 
     /// Waits until every node has applied the log.
@@ -200,8 +206,7 @@ impl Cluster<'_> {
         self.network.bandwidth(0);
         let compaction = async {
             write(60, 1, LARGE_BYTES).await;
-            join_all(self.running().iter().flat_map(Process::replicas).map(async |it| it.snapshot().await))
-                .await;
+            self.take_snapshots().await;
             self.network.bandwidth(bytes_per_second);
             TRANSFERS.take();
         };
