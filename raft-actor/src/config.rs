@@ -1,7 +1,7 @@
 //! The settings of a node, as plain data. This crate reads neither files nor environment variables.
 //! [`Config`] implements `Deserialize`, so your program can read it from a file.
 
-use std::{path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -90,6 +90,9 @@ pub struct Config {
     /// Let the routes of `raft-net-http` accept requests with several writes or queries. Turn it off if a
     /// proxy or middleware checks, limits or logs each call. Default: true.
     pub client_batches: bool,
+    /// Whether a `Service` serves the routes for writes, sessions and queries that its program has not opened.
+    /// The node itself ignores this. Default: None, which means that it does.
+    pub client_routes: Option<bool>,
     /// Let the servers of `raft-net-http` tell systemd when the node has started. Turn it off if the program
     /// does that itself. Default: true.
     pub notify_systemd: bool,
@@ -134,9 +137,12 @@ pub struct Config {
     /// needs `self_repair`. With several groups, it applies to group 0, and with shards, a node without data
     /// takes over the data groups. Use the same value on every node. 0 turns this off. Default: 0.
     pub voters: u64,
-    /// How long a node must make no progress before a spare replaces it for good. Time without a quorum does
+    /// How long a node must make no progress before a spare replaces it. Time without a quorum does
     /// not count. At least `election_timeout_max`. Default: 600 s.
     pub voter_timeout: Duration,
+    /// Give a node its vote and its data groups back from the spare, even if it returns after `voter_timeout`.
+    /// This keeps the voters in their zones. Use the same value on every node. Default: false.
+    pub voters_return: bool,
     /// Where the server of `raft-net-http` saves scheduled backups: a directory, or `s3://bucket/path` with
     /// its feature `s3`. The node itself ignores this. The server gets it only from `Settings` or
     /// `Listen::with_config`. Default: None.
@@ -190,6 +196,7 @@ impl Default for Config {
             shutdown_timeout: Duration::from_secs(10),
             drain_period: Duration::ZERO,
             client_batches: true,
+            client_routes: None,
             notify_systemd: true,
             backup_holds_outboxes: true,
             idle_timeout: Duration::from_secs(620),
@@ -205,6 +212,7 @@ impl Default for Config {
             self_repair: false,
             voters: 0,
             voter_timeout: Duration::from_secs(600),
+            voters_return: false,
             backup_to: None,
             backup_interval: Duration::from_secs(86_400),
             backup_keep: 7,
@@ -237,6 +245,28 @@ impl Config {
     #[doc(hidden)]
     pub fn isolating_drill(self) -> Config {
         if self.drill { Config { self_repair: false, voters: 0, ..self } } else { self }
+    }
+
+    /// Returns the settings that need the same value on every node, unless they have no effect. This is public
+    /// only for the admin routes.
+    #[doc(hidden)]
+    pub fn common_settings(&self) -> BTreeMap<String, String> {
+        let (saves, seconds) = (self.backup_to.is_some(), |it: Duration| format!("{}s", it.as_secs()));
+        let all: [(&str, bool, String); 12] = [
+            ("self_repair", true, self.self_repair.to_string()),
+            ("voters", true, self.voters.to_string()),
+            ("voters_return", self.voters > 0, self.voters_return.to_string()),
+            ("lease_reads", true, self.lease_reads.to_string()),
+            ("election_timeout_min_ms", self.lease_reads, self.election_timeout_min.as_millis().to_string()),
+            ("skip_panics", true, self.skips_panics().to_string()),
+            ("command_bytes_max", true, self.command_bytes_max.to_string()),
+            ("digest_interval_ms", true, self.digest_interval.as_millis().to_string()),
+            ("client_routes", true, (self.client_routes != Some(false)).to_string()),
+            ("backup_interval", saves, seconds(self.backup_interval)),
+            ("backup_keep", saves, self.backup_keep.to_string()),
+            ("backup_holds_outboxes", saves, self.backup_holds_outboxes.to_string()),
+        ];
+        all.into_iter().filter(|it| it.1).map(|(name, _, value)| (name.to_owned(), value)).collect()
     }
 
     pub(crate) fn skips_panics(&self) -> bool {

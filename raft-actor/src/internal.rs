@@ -8,7 +8,10 @@ use std::{
 
 pub use crate::{
     error::{shortage::is_shortage, wording::*},
-    node::survey::{ReplicaContents, StoredReplica},
+    node::{
+        creation::{has_begun_with, has_history},
+        survey::{ReplicaContents, StoredReplica},
+    },
     sessions::keys::KeyedRequest,
     state_machine::{
         allowance::Allowance,

@@ -13,8 +13,8 @@ use std::{
 use async_trait::async_trait;
 use tokio::sync::oneshot;
 
-pub(crate) use self::survey::Responses;
 pub use self::survey::Survey;
+pub(crate) use self::{restore::FirstState, survey::Responses};
 pub(crate) use crate::{
     actors::messages::{Impairment, ImpairmentWatch, downcast},
     core::counter_floor,
@@ -48,6 +48,7 @@ use crate::{
 mod admission;
 mod any;
 mod builder;
+pub(crate) mod creation;
 mod database;
 mod feed;
 pub(crate) mod joining;
@@ -184,6 +185,7 @@ pub(crate) struct Shared {
     failures: retry::Failures,
     deadline_meter: Arc<DeadlineMeter>,
     pub(crate) turns: Arc<TurnSignals>,
+    founder: creation::Founder,
     shutdown: Arc<ShutdownState>,
 }
 

@@ -215,6 +215,9 @@ pub fn show_input(node: NodeId, input: &Input) -> Option<String> {
         Input::StateLost => "has lost its state".to_owned(),
         Input::ApplyBegun { index } => format!("has begun to apply {index}"),
         Input::Forwarded { peer } => format!("gets writes from n{peer}"),
+        Input::FoundCluster { .. } | Input::FoundClusterFrom { .. } => {
+            "is asked to found a cluster".to_owned()
+        }
         Input::StepDown => "steps down".to_owned(),
         Input::StateRebuilt { .. } => "has rebuilt its state".to_owned(),
         Input::SkipCommand { index, .. } => format!("is asked to skip {index}"),

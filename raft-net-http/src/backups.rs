@@ -1,19 +1,22 @@
 //! Scheduled backups.
 //!
 //! Each node runs the schedule on a thread of its own, which may block for as long as the destination wants.
-//! The nodes share no state: the files at the destination tell a node whether a backup is due.
+//! The files at the destination tell a node whether a backup is due.
 
 mod attempt;
 #[cfg(feature = "s3")]
 mod bucket;
 #[cfg(feature = "s3")]
 mod bucket_variables;
-pub(crate) mod destination;
-pub(crate) mod directory;
-pub(crate) mod lineage;
+mod destination;
+mod directory;
+pub(crate) mod fetch;
+pub(crate) mod init;
+mod lineage;
 pub(crate) mod location;
-pub(crate) mod name;
+mod name;
 pub(crate) mod progress;
+mod retention;
 pub(crate) mod schedule;
 #[cfg(feature = "s3")]
 mod secrets;

@@ -109,7 +109,7 @@ impl Nodes {
     }
 
     /// Returns the only group, or group 0. With shards, that group has every node as a member.
-    pub(crate) fn main_group(&self) -> Option<Arc<dyn AnyNode>> {
+    pub fn main_group(&self) -> Option<Arc<dyn AnyNode>> {
         match self {
             Nodes::Single(node) => Some(node.clone()),
             nodes => nodes.all().remove(&GroupId(0)),

@@ -47,6 +47,7 @@ mod values;
 use std::{
     collections::{BTreeMap, BTreeSet},
     error::Error,
+    net::IpAddr,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -69,7 +70,12 @@ pub use self::{
     table::DEFINITIONS,
     values::{SettingsError, Values},
 };
-use crate::{FrameLimits, HttpTransport, RequestGuard, Tls, Tokens, peer::join::Join, run::Listen};
+use crate::{
+    FrameLimits, HttpTransport, RequestGuard, Tls, Tokens,
+    backups::{fetch::as_url, init::InitSettings},
+    peer::join::Join,
+    run::Listen,
+};
 
 /// The settings that every program has. [`DEFINITIONS`] describes each of them.
 #[derive(Clone, Debug)]
@@ -152,6 +158,7 @@ impl Settings {
         let mut settings = table::read_node(values);
         settings.raft = raft(values);
         settings.read_drill(values);
+        settings.join &= !(values.is_join_auto && settings.is_trial());
         let Settings { node_id, members, join, .. } = &settings;
         if !join && !members.is_empty() && node_id.0 > 0 && !members.contains_key(node_id) {
             values.report(format!("members: this node ({node_id}) is missing"));
@@ -167,6 +174,18 @@ impl Settings {
             next_start::remember(&settings, origin);
         }
         settings
+    }
+
+    /// Returns whether the cluster only serves to try something, so that it can create itself.
+    fn is_trial(&self) -> bool {
+        let is_loopback = |address: &String| {
+            Address::parse(address).is_ok_and(|it| {
+                it.host() == "localhost" || it.host().parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+            })
+        };
+        let is_alone_on_loopback: bool = self.members.keys().eq([&self.node_id])
+            && self.members.values().chain([&self.address]).chain(&self.peer_address).all(is_loopback);
+        self.raft.drill || std::env::var_os("RAFT_DEVELOPMENT").is_some() || is_alone_on_loopback
     }
 
     fn load_public_certificate(&self, values: &mut Values) {
@@ -281,7 +300,7 @@ impl Settings {
             if backup_to.is_some() {
                 return Err("backup_to: scheduled backups need one Raft group or a sharded cluster".into());
             }
-            if restore.as_deref().and_then(backups::as_url).is_some() {
+            if restore.as_deref().and_then(as_url).is_some() {
                 return Err("restore: a URL needs one Raft group or a sharded cluster; use files".into());
             }
             restore = restore.map(|file| file.with_added_extension(group.to_string()));
@@ -370,6 +389,13 @@ impl From<&Settings> for Listen {
         }
         listen.next_start = Some(Arc::new(next_start::Started::with(settings)));
         listen.restores = settings.restore.is_some() && !settings.join && !settings.raft.drill;
+        listen.init = Some(InitSettings {
+            members: settings.initial_members().map_err(|error| error.to_string()),
+            restore: settings.restore.clone(),
+            // A witness may lack the credentials.
+            backup_to: settings.raft.backup_to.clone().filter(|_| !settings.witness),
+            data: settings.data.clone(),
+        });
         let mut members: BTreeMap<NodeId, String> = settings.addresses();
         let address: Option<String> = members.remove(&settings.node_id);
         listen.join = (!members.is_empty()).then_some(Join {

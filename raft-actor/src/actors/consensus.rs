@@ -71,6 +71,8 @@ pub(crate) struct Consensus {
     unusable: UnusableData,
     database: Database,
     last_failure: Option<LastFailure>,
+    /// See [`ToConsensus::Found`].
+    founding: Option<oneshot::Sender<String>>,
     published_leader: Option<NodeId>,
     reports: Reports,
     shutdown: Shutdown,
@@ -130,6 +132,7 @@ impl Consensus {
             unusable: UnusableData::default(),
             database: Database::default(),
             last_failure: None,
+            founding: None,
             published_leader: None,
             shutdown: Shutdown::new(shutdown),
             next_check: Time(0),
@@ -223,6 +226,7 @@ impl Consensus {
                 clients.transfers.push(reply);
                 inputs.push(Input::Transfer { to });
             }
+            ToConsensus::Found { input, refusal } => self.found_cluster(*input, refusal),
             ToConsensus::TakeSnapshot { reply } => inputs.push(clients.take_snapshot(reply)),
             ToConsensus::Digest { time, reply } => reports.digests.request(time, reply, now),
             // The caller may have stopped waiting. That is not an error.
@@ -387,8 +391,19 @@ impl Consensus {
         self.inputs.push(Input::LogUnreadable { reader, index });
     }
 
+    fn found_cluster(&mut self, input: Input, refusal: oneshot::Sender<String>) {
+        if !self.raft.standing().can_found_cluster {
+            return drop(refusal.send("it has been in contact with an existing cluster".to_owned()));
+        }
+        self.founding = Some(refusal);
+        self.inputs.push(input);
+    }
+
     fn snapshot_rejected(&mut self, snapshot: &SnapshotMeta, reason: &str) {
-        self.unusable.snapshot_rejected(snapshot, reason, &self.raft);
+        match self.founding.take().filter(|refusal| !refusal.is_closed()) {
+            Some(refusal) => drop(refusal.send(format!("this build cannot read the backup: {reason}"))),
+            None => self.unusable.snapshot_rejected(snapshot, reason, &self.raft),
+        }
         self.inputs.push(Input::SnapshotRejected { id: snapshot.id });
     }
 

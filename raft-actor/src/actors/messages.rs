@@ -70,6 +70,11 @@ pub(crate) enum ToConsensus {
         to: Option<NodeId>,
         reply: oneshot::Sender<Result<(), TransferError>>,
     },
+    /// An input that founds a cluster. Gets a reply only if the node refuses it or its snapshot.
+    Found {
+        input: Box<Input>,
+        refusal: oneshot::Sender<String>,
+    },
     TakeSnapshot {
         reply: oneshot::Sender<Result<SnapshotMeta, SnapshotError>>,
     },

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     entry::{Entries, LogWrite, SnapshotMeta},
-    membership::{ChangeError, MembershipChange, TransferError, decision::ApplyFailure},
+    membership::{ChangeError, Membership, MembershipChange, TransferError, decision::ApplyFailure},
     message::{IdentityMismatch, Message, ReadId},
     types::{ClusterTime, GroupId, LogId, LogIndex, NodeId, Role, SenderIdentity, Term, Time},
 };
@@ -232,6 +232,12 @@ pub enum Input {
     /// The node `new` succeeds `old` in this data group. Repeat this until `old` has left.
     #[doc(hidden)]
     TakeOver { old: NodeId, new: NodeId, address: String },
+    /// If this node is empty, it stores the first entry of a new cluster with these members.
+    #[doc(hidden)]
+    FoundCluster { members: Box<Membership> },
+    /// The same for a cluster that begins with a snapshot, which the storage has received.
+    #[doc(hidden)]
+    FoundClusterFrom { snapshot: SnapshotMeta },
     /// The entries up to this one must leave the log as soon as a snapshot covers them.
     #[doc(hidden)]
     DropTrailing { through: LogIndex },

@@ -21,6 +21,9 @@ pub(crate) struct Plan {
     /// they return, that is the node itself.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) lent_data: BTreeMap<NodeId, NodeId>,
+    /// The lenders that have been away for `voter_timeout`. Their loans last, but nobody waits for them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) overdue: BTreeSet<NodeId>,
     /// The nodes that have got a successor although they responded, because they were stuck in a data group.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) unfit: BTreeSet<NodeId>,
@@ -36,9 +39,17 @@ impl Plan {
         self.size.or(self.former_size.filter(|_| !is_main_group))
     }
 
-    /// Returns each lender of data groups, with another node that still has some of them.
+    /// Returns each lender of a vote that is not overdue, with its stand-in.
+    pub(crate) fn vote_borrowers(&self) -> impl Iterator<Item = (NodeId, NodeId)> {
+        self.stand_ins
+            .iter()
+            .map(|(lender, holder)| (*lender, *holder))
+            .filter(|it| !self.overdue.contains(&it.0))
+    }
+
+    /// Returns each lender of data groups that is not overdue, with another node that still has some of them.
     pub(crate) fn data_borrowers(&self) -> impl Iterator<Item = (NodeId, NodeId)> {
-        self.lent_data.iter().filter_map(|(lender, holder)| {
+        self.lent_data.iter().filter(|it| !self.overdue.contains(it.0)).filter_map(|(lender, holder)| {
             let predecessor = || Some(self.successors.iter().find(|(_, new)| *new == lender)?.0);
             Some((*lender, *Some(holder).filter(|it| *it != lender).or_else(predecessor)?))
         })

@@ -1,11 +1,11 @@
 //! A node with any type of state machine.
 
-use std::{marker::PhantomData, sync::Arc};
+use std::{marker::PhantomData, path::PathBuf, sync::Arc};
 
 use async_trait::async_trait;
 use tokio::sync::oneshot;
 
-use super::{Consistency, Node, ShutdownOutcome, outbox, purge};
+use super::{Consistency, Node, ShutdownOutcome, creation, outbox, purge};
 use crate::{
     actors::messages::{DigestReply, ToConsensus},
     backup::Backup,
@@ -86,6 +86,12 @@ pub trait AnyNode: Send + Sync {
     #[doc(hidden)]
     fn skip_event(&self, _outbox: String, _key: String) -> BoxFuture<'_, Result<bool, WriteError>> {
         Box::pin(async { Ok(false) })
+    }
+    /// Founds a cluster with these members, unless this node has a history. Returns whether it has done so.
+    /// This is public only for the admin routes.
+    #[doc(hidden)]
+    fn found_cluster(&self, _: Membership, _backup: Option<PathBuf>) -> BoxFuture<'_, Result<bool, String>> {
+        Box::pin(async { Err("this kind of node can't found a cluster".to_owned()) })
     }
     /// This is public only for the admin routes, whose timeouts follow it.
     #[doc(hidden)]
@@ -212,6 +218,14 @@ impl<S: BatchStateMachine> AnyNode for Node<S> {
 
     fn publish_self_repair(&self, action: String) {
         self.0.consensus.send(ToConsensus::Report(action));
+    }
+
+    fn found_cluster(
+        &self,
+        members: Membership,
+        backup: Option<PathBuf>,
+    ) -> BoxFuture<'_, Result<bool, String>> {
+        creation::found_cluster(self.cast(), members, backup, None)
     }
 
     fn purge_log(&self) -> BoxFuture<'_, Result<LogIndex, String>> {

@@ -22,8 +22,7 @@ const ASK_EVERY: Duration = Duration::from_secs(1);
 const NEEDS_OPERATOR: &str = "the leader lacks `self_repair`, or it needs the setting `join` to be sure that \
     its cluster is the only one; turn these on there, or use `raftctl member add`";
 
-const FIRST_START: &str =
-    "if the cluster does not exist yet, start its first members once with `join = false`";
+const FIRST_START: &str = "if the cluster does not exist yet, create it with `raftctl init`";
 
 const NEW_WITNESS: &str = "the cluster has no witness with this id; use `raftctl member add --witness`";
 
@@ -107,7 +106,7 @@ pub(super) fn log_wait(node: NodeId, self_repair: bool) {
     let awaited = if self_repair { "a running cluster" } else { "`raftctl member add`" };
     tracing::info!(
         target: LOG_TARGET,
-        %node, "this node is empty and has `join`, so it waits for {awaited}; {FIRST_START}"
+        %node, "this node is empty, so it waits for {awaited}; {FIRST_START}"
     );
 }
 

@@ -8,6 +8,7 @@ use std::{
 
 use super::{
     Node, Shared, Survey, Untyped,
+    creation::Founder,
     database::watch_database,
     restore::{ExistingCluster, FirstState, Restoration},
     running_groups::RunningGroups,
@@ -239,16 +240,14 @@ impl Parts {
     /// cluster: the log of every initial member begins with the same member list, in term 1. All elections
     /// take place in later terms.
     fn bootstrap(&self, state: &mut LogState, is_witness: bool) -> Result<LogWrite, StartError> {
-        let membership = self.initial_membership(is_witness)?;
-        let genesis = membership.genesis_of_voters();
-        let membership = Payload::Membership(Box::new(membership.with_genesis(genesis)));
+        let membership = Payload::Membership(Box::new(self.initial_membership(is_witness)?));
         let entries = vec![Entry::new(LogId::new(Term(1), LogIndex(1)), membership)];
         let incarnation = state.incarnation;
         *state = LogState { incarnation, ..LogState::from_entries(FIRST_TERM, entries) };
         Ok(LogWrite { hard_state: Some(FIRST_TERM), entries: state.tail.clone(), ..LogWrite::default() })
     }
 
-    /// Returns the members of a new cluster, without a genesis.
+    /// Returns the members of a new cluster.
     fn initial_membership(&self, is_witness: bool) -> Result<Membership, StartError> {
         let node = self.id;
         if self.members.is_empty() {
@@ -265,7 +264,8 @@ impl Parts {
             membership = membership.with_witness(*witness)?;
         }
         check_role(&membership, node, is_witness)?;
-        Ok(membership)
+        let genesis: u64 = membership.genesis_of_voters();
+        Ok(membership.with_genesis(genesis))
     }
 
     fn existing_cluster(
@@ -335,6 +335,7 @@ impl Parts {
         let ((write_permits, read_permits), consensus) = (self.permits(), self.consensus_mailbox());
         let Parts { id, group, config, .. } = self;
         let machine_type = state_machine.machine_type();
+        let founder = Founder::new(self.snapshots.as_ref(), state_machine.version());
         // These actors hold resources of the application, so a shutdown waits for them.
         let shutdown = Arc::new(ShutdownState::new(["consensus", "log store", "applier"]));
         let starter = Arc::new(ActorStarter {
@@ -400,6 +401,7 @@ impl Parts {
             failures: Default::default(),
             deadline_meter,
             turns,
+            founder,
             config,
             shutdown,
         };

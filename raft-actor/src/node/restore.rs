@@ -12,6 +12,7 @@
 mod existing_cluster;
 
 use std::{
+    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -28,6 +29,8 @@ use crate::{
     storage::{LogStorage, SnapshotStorage},
     types::{HardState, LogId},
 };
+
+const WITHOUT_STATE: &str = "it contains no state; use a file from `raftctl backup save`";
 
 /// Checks a whole backup, and returns the state with which the group starts instead of the backup's.
 pub(crate) type FirstState = Arc<dyn Fn(&Path) -> Result<Vec<u8>, String> + Send + Sync>;
@@ -98,23 +101,12 @@ impl Restoration {
         };
         let is_empty = state.is_new() && newest.is_none() && applied == LogId::ZERO;
         if backup.without_state {
-            return Err(failed("it contains no state; use a file from `raftctl backup save`".to_owned()));
+            return Err(failed(WITHOUT_STATE.to_owned()));
         }
         if is_empty {
-            if backup.membership.version() > version {
-                return Err(failed(format!(
-                    "it needs version {} of the application, but this build has version {version}; start the \
-                     newer build",
-                    backup.membership.version()
-                )));
-            }
-            let to_verify = file.clone();
-            let verified = on_worker(runtime, "backup", move || verify(to_verify, first_state)).await;
-            let view: SnapshotView =
-                verified.unwrap_or(Err("the runtime has stopped".into())).map_err(failed)?;
-            if backup.last.term.0.max(backup.last.index.0) >= u64::MAX / 2 {
-                return Err(failed("it is damaged".to_owned()));
-            }
+            let verified = verify(file.clone(), &backup, version, first_state, runtime).await;
+            let (_, mut content) = verified.map_err(failed)?;
+            let view: SnapshotView = Box::new(move |writer| io::copy(&mut content, writer).map(drop));
             let snapshot = first_snapshot(&backup, membership?, is_witness);
             // A cluster that was restored a moment ago has the term of the current tick.
             sleep(runtime, TICK).await;
@@ -146,25 +138,56 @@ impl Restoration {
     }
 }
 
-/// Checks a whole backup, and returns the state of the first snapshot.
-fn verify(file: PathBuf, first_state: Option<FirstState>) -> Result<SnapshotView, String> {
-    if let Some(first_state) = first_state {
-        let state: Vec<u8> = first_state(&file)?;
-        return Ok(Box::new(move |writer| writer.write_all(&state)));
+/// The state of a first snapshot, and its size.
+type Content = (u64, Box<dyn io::Read + Send>);
+
+/// Checks a whole backup, which begins with `header`, for a build with this `version` of the application.
+pub(super) async fn verify(
+    file: PathBuf,
+    header: &SnapshotMeta,
+    version: u32,
+    first_state: Option<FirstState>,
+    runtime: &dyn Runtime,
+) -> Result<Content, String> {
+    let needed: u32 = header.membership.version();
+    if header.without_state {
+        return Err(WITHOUT_STATE.to_owned());
+    } else if needed > version {
+        return Err(format!(
+            "it needs version {needed} of the application, but this build has version {version}; start the \
+             newer build"
+        ));
     }
-    let damaged = |error: std::io::Error| format!("{error}; use another backup");
-    let reader = BackupReader::open(&file).map_err(damaged)?;
+    let content = on_worker(runtime, "backup", move || read_content(&file, first_state)).await;
+    let content: Content = content.ok_or("the runtime has stopped")??;
+    if header.last.term.0.max(header.last.index.0) >= u64::MAX / 2 {
+        return Err("it is damaged".to_owned());
+    }
+    Ok(content)
+}
+
+fn read_content(file: &Path, first_state: Option<FirstState>) -> Result<Content, String> {
+    if let Some(first_state) = first_state {
+        let state: Vec<u8> = first_state(file)?;
+        return Ok((state.len() as u64, Box::new(io::Cursor::new(state))));
+    }
+    let damaged = |error: io::Error| format!("{error}; use another backup");
+    let reader = BackupReader::open(file).map_err(damaged)?;
     if reader.shards().is_some() {
         return Err("it is the backup of a sharded cluster; restore it with a sharded node".to_owned());
     }
-    reader.verify().map_err(damaged)?;
-    Ok(Box::new(move |writer| std::io::copy(&mut BackupReader::open(&file)?, writer).map(drop)))
+    Ok((reader.verify().map_err(damaged)?, Box::new(BackupReader::open(file).map_err(damaged)?)))
 }
 
-/// Returns the description of the first snapshot. All initial members of the new cluster have the same one.
-fn first_snapshot(backup: &SnapshotMeta, membership: Membership, is_witness: bool) -> SnapshotMeta {
+/// Returns the description of the first snapshot, which all initial members of the new cluster have.
+/// `membership` has the genesis that the cluster would have without a backup.
+pub(super) fn first_snapshot(
+    backup: &SnapshotMeta,
+    membership: Membership,
+    is_witness: bool,
+) -> SnapshotMeta {
     // Release 9cbe1214 stores the backup at another position. The inverted half keeps such nodes out.
-    let genesis = genesis_of(backup.id, backup.last) | !membership.genesis_of_voters() & LOWER_HALF;
+    let genesis = genesis_of(backup.id, backup.last) | !membership.genesis() & LOWER_HALF;
     let membership = membership.with_genesis(genesis).with_format_of(&backup.membership);
     SnapshotMeta {
         membership: Box::new(membership),

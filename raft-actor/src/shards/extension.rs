@@ -4,6 +4,7 @@
 use std::{
     any::Any,
     collections::BTreeSet,
+    path::PathBuf,
     sync::{Arc, Weak, atomic::Ordering},
 };
 
@@ -13,6 +14,7 @@ use super::{ShardMap, backup::ShardedBackup, routing::Router};
 use crate::{
     error::ReadError,
     groups::Groups,
+    membership::Membership,
     message::Envelope,
     node::{AnyNode, Consistency, running_groups::Extension},
     runtime::{BoxFuture, Watch, on_worker},
@@ -54,7 +56,7 @@ impl ShardExtension {
         let alarm: Option<Alarm> = map.awaiting_backup().next().map(|_| match map.restores {
             Some(_) => ProblemKind::RestoreInProgress.alarm(
                 "The cluster is restoring a backup. `raftctl shard list` counts the missing shards. If they \
-                 don't get fewer, start all nodes with the setting `restore`, and read their logs.",
+                 don't get fewer, run `raftctl init --restore` with that backup, and read the nodes' logs.",
             ),
             None => ProblemKind::ShardsAwaitBackup
                 .alarm("The shards of a lost group have no data. Run `raftctl shard recover` again."),
@@ -94,6 +96,7 @@ impl Extension for ShardExtension {
             ..Evidence::default()
         };
         if let Some(router) = self.source.upgrade() {
+            evidence.settings = router.config.common_settings();
             evidence.is_starting_groups =
                 !self.began_empty && !router.has_started_replicas.load(Ordering::Relaxed);
             let routes = router.routes();
@@ -127,10 +130,32 @@ impl Groups {
         cluster_id: ClusterId,
         consistency: Consistency,
     ) -> Result<ShardedBackup, ReadError> {
-        let source = || {
-            let extension: Arc<dyn Any> = self.extension()?;
-            extension.downcast_ref::<ShardExtension>()?.source.upgrade()
-        };
-        ShardedBackup::begin(source().ok_or(ReadError::Stopped)?, cluster_id, consistency).await
+        ShardedBackup::begin(self.router().ok_or(ReadError::Stopped)?, cluster_id, consistency).await
+    }
+
+    /// Does the same as [`AnyNode::found_cluster`] for group 0. Without `members`, it only offers the backup to
+    /// a restore that has begun. Keep that file until [`Groups::shards_restored`] returns. This and that method
+    /// are public only for the admin routes.
+    #[doc(hidden)]
+    pub fn found_shards(
+        &self,
+        members: Option<Membership>,
+        backup: Option<PathBuf>,
+    ) -> BoxFuture<'_, Result<bool, String>> {
+        Box::pin(async move { self.router().ok_or("it has stopped")?.found(members, backup).await })
+    }
+
+    #[doc(hidden)]
+    pub fn shards_restored(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(router) = self.router() {
+                router.restored().await;
+            }
+        })
+    }
+
+    fn router(&self) -> Option<Arc<Router>> {
+        let extension: Arc<dyn Any> = self.extension()?;
+        extension.downcast_ref::<ShardExtension>()?.source.upgrade()
     }
 }

@@ -24,7 +24,7 @@ use super::{
     shard::Shard,
     shard_of_command, shard_of_query,
     succession::lead_successions,
-    versions::{Probe, allowed_version, follow_versions},
+    versions::{Probe, follow_versions},
 };
 use crate::{
     client::WriteAnswer,
@@ -437,8 +437,7 @@ impl Parts {
         }?;
         let is_empty = lacks_data_groups(&groups, storage.clone()).await;
         if let Some(file) = backup.clone() {
-            let version: u32 = allowed_version(application, &config);
-            builder = builder.restore_as(file, Arc::new(move |file| first_map(application, file, version)));
+            builder = builder.restore_as(file, first_map(application, &config));
         }
         // The leaders of the data groups write to the map, wherever its leader is.
         // The map runs no code of the application, so its commands are never skipped.
@@ -453,9 +452,8 @@ impl Parts {
         let (extension, messages) =
             ShardExtension::attach(&groups, Arc::downgrade(&router), Arc::downgrade(&storage), is_empty);
         let restorer: Arc<Router> = router.clone();
-        map_node.while_leading_inline("restore", move |leading| {
-            restore_cluster(restorer.clone(), leading, backup.clone())
-        });
+        router.backup_file.set(backup);
+        map_node.while_leading_inline("restore", move |leading| restore_cluster(restorer.clone(), leading));
         if router.config.self_repair {
             let router: Arc<Router> = router.clone();
             map_node.while_leading_inline("empty nodes", move |_| allow_repairs(router.clone()));

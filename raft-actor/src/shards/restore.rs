@@ -25,13 +25,15 @@ use super::{
     peers::unreachable,
     requests::{Reply, Request},
     routing::{Outcome, Router, Target, write_error},
-    versions::Probe,
+    versions::{Probe, allowed_version},
 };
 use crate::{
     backup::{BackupReader, SavedShard},
+    config::Config,
     error::WriteError,
-    node::{AnyNode, Consistency, Leading},
-    runtime::{BoxFuture, on_worker, sleep},
+    membership::Membership,
+    node::{AnyNode, Consistency, FirstState, Leading, creation::found_cluster},
+    runtime::{BoxFuture, on_worker, sleep, until},
     state_machine::guarded,
     types::{GroupId, NodeId, Role, ShardId, Time},
 };
@@ -43,11 +45,12 @@ const ATTEMPTS_MAX: u32 = 20;
 type Reader = BackupReader<BufReader<File>>;
 
 /// Checks that this build can restore all shards of a backup. Returns the first state of group 0.
-pub(super) fn first_map(
-    application: &dyn Application,
-    file: &Path,
-    version_allowed: u32,
-) -> Result<Vec<u8>, String> {
+pub(super) fn first_map(application: &'static dyn Application, config: &Config) -> FirstState {
+    let version_allowed: u32 = allowed_version(application, config);
+    Arc::new(move |file| check_shards(application, file, version_allowed))
+}
+
+fn check_shards(application: &dyn Application, file: &Path, version_allowed: u32) -> Result<Vec<u8>, String> {
     let damaged = |error: io::Error| format!("{error}; use another backup");
     let mut reader: Reader = BackupReader::open(file).map_err(damaged)?;
     let shards: u32 = reader.shards().filter(|shards| *shards <= SHARDS_MAX).ok_or(
@@ -69,21 +72,20 @@ pub(super) fn first_map(
 }
 
 /// The task of the map's leader in a cluster that starts from a backup.
-pub(super) async fn restore_cluster(
-    router: Arc<Router>,
-    leading: Leading<MapMachine>,
-    file: Option<PathBuf>,
-) {
+pub(super) async fn restore_cluster(router: Arc<Router>, leading: Leading<MapMachine>) {
     router.map.wait_for(|map| !map.groups.is_empty()).await;
     let mut logged: Option<String> = None;
     while let Some(backup) = router.map.get().restores {
-        let result: Result<(), String> = match &file {
-            Some(file) => router.restore_from(file.clone(), backup).await,
-            None => Err("this node was started without the backup".to_owned()),
+        let result: Result<(), String> = match router.backup_file.get() {
+            Some(file) => router.restore_from(file, backup).await,
+            None => Err("this node does not have the backup".to_owned()),
         };
         if let Err(reason) = result {
             if logged.replace(reason.clone()).as_ref() != Some(&reason) {
-                tracing::error!(?reason, "the restore can't continue; each node needs the same `restore`");
+                tracing::error!(
+                    ?reason,
+                    "the restore can't continue here; if no node continues it, run `raftctl init --restore`"
+                );
             }
             // Another node may have the file.
             leading.sleep(router.config.request_timeout).await;
@@ -94,6 +96,31 @@ pub(super) async fn restore_cluster(
 }
 
 impl Router {
+    /// See [`Groups::found_shards`](crate::Groups::found_shards).
+    pub(super) async fn found(
+        &self,
+        members: Option<Membership>,
+        backup: Option<PathBuf>,
+    ) -> Result<bool, String> {
+        let first_map: FirstState = first_map(self.application, &self.config);
+        let is_new: bool = match members {
+            Some(members) => {
+                found_cluster(self.map_node.cast(), members, backup.clone(), Some(first_map)).await?
+            }
+            None => false,
+        };
+        if backup.is_some() {
+            self.backup_file.set(backup);
+        }
+        Ok(is_new)
+    }
+
+    /// Returns when no shard awaits the backup from which the cluster has started, or when the node stops.
+    pub(super) async fn restored(&self) {
+        let restored = self.map.wait_for(|map| !map.groups.is_empty() && map.restores.is_none());
+        until(self.map_node.stopped(), restored).await;
+    }
+
     async fn other_voter(&self) -> Option<NodeId> {
         let mut voters: Vec<NodeId> = self.map_node.membership().await.voters().into_iter().collect();
         voters.retain(|node| *node != self.groups.id());

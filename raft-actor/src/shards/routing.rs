@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    path::PathBuf,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering},
@@ -81,6 +82,8 @@ pub(super) struct Router {
     pub(super) is_leaving: AtomicBool,
     /// Whether this node has read the map, and has tried to start each of its replicas.
     pub(super) has_started_replicas: AtomicBool,
+    /// The backup from which the cluster starts, if this node has it.
+    pub(super) backup_file: Watch<Option<PathBuf>>,
     routes: Mutex<Routes>,
 }
 
@@ -122,6 +125,7 @@ impl Router {
         let build_version: u32 = application.version();
         Router {
             application,
+            backup_file: Watch::default(),
             groups,
             config,
             map_node,

@@ -52,6 +52,10 @@ pub struct Evidence {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub build: Option<String>,
+    /// The settings that need the same value on every node. This is public only for our other crates.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub settings: BTreeMap<String, String>,
 }
 
 impl Evidence {

@@ -104,7 +104,7 @@ impl GroupHealth {
             let recorded = leader.membership.plan().recorded_size(is_main_group);
             group.wanted_voters = recorded.unwrap_or(leader.wanted_voters);
             group.missing_voters = leader.wanted_voters.saturating_sub(voters);
-            group.stand_ins.clone_from(&leader.membership.plan().stand_ins);
+            group.stand_ins = leader.membership.plan().vote_borrowers().collect();
             group.successors.clone_from(&leader.membership.plan().successors);
             group.lent_data = leader.membership.plan().data_borrowers().collect();
             group.unfit_nodes.clone_from(&leader.membership.plan().unfit);

@@ -45,6 +45,7 @@ problems! {
     RestoreIsSet "restore_is_set",
     JoinIsOff "join_is_off",
     SettingsAreInvalid "settings_are_invalid",
+    SettingsDiffer "settings_differ",
     ClockIsOff "clock_is_off",
     BackupsAreLocal "backups_are_local",
     PanicsAbort "panics_abort",

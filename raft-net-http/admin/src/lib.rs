@@ -9,6 +9,7 @@ mod overview;
 mod responder;
 mod routes;
 mod rpc;
+mod settings_comparison;
 mod state;
 mod survey;
 mod target;
@@ -30,7 +31,7 @@ use self::{
         backup::{self, BACKUPS_MAX},
         cluster, compare,
         events::{self, LISTENERS_MAX},
-        faults, groups, health, leadership, members, outboxes, page, purge, size, skip, snapshots,
+        faults, groups, health, init, leadership, members, outboxes, page, purge, size, skip, snapshots,
     },
     state::{
         process::Process,
@@ -150,6 +151,7 @@ impl Admin {
                 .service(for_operators("/raft/v1/outboxes/skip", web::post().to(outboxes::skip)))
                 .service(guarded("/metrics", get_or_head().to(metrics::metrics)))
                 .service(events.get(events::listen))
+                .service(for_operators("/raft/v1/init", web::post().to(init::create)))
                 .service(for_operators("/raft/v1/members", web::post().to(members::change)))
                 .service(for_operators("/raft/v1/leader", web::post().to(leadership::transfer)))
                 .service(for_operators("/raft/v1/size", web::post().to(size::change)))

@@ -67,6 +67,8 @@ async fn answer(
         Question::Fault(kind) => json(&faults::stop_this_process(kind)),
         Question::ClientAddress => json(&Ok::<_, ApiError>(process.client_address.get())),
         Question::TakeSnapshot => json(&local?.take_snapshot().await),
+        Question::Candidacy(backup) => json(&process.candidacy(backup).await),
+        Question::Found(founding) => json(&process.found(*founding).await),
         Question::Purge => json(&purge::purge_own(process).await),
         Question::Digest(time) => json(&local?.digest(time, false).await),
         Question::DigestInTurn(time) => json(&local?.digest(time, true).await),

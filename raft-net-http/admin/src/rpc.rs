@@ -15,7 +15,10 @@ use raft_net_http::requests::Answers;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::timeout;
 
-use crate::{answer::json, state::shared::Shared};
+use crate::{
+    answer::json,
+    state::{founding::Founding, shared::Shared},
+};
 
 /// A question to another node. The answer is a `Result`, except for events.
 #[derive(Debug, Serialize, Deserialize)]
@@ -52,6 +55,10 @@ pub(crate) enum Question {
     /// The answer contains the status of each group that the node runs. A second answer contains its
     /// [`Evidence`](raft_actor::status::Evidence). Release 0.1.1 neither sends nor reads that one.
     Groups,
+    /// The answer is a [`Candidacy`](crate::state::founding::Candidacy) for a cluster with this backup.
+    Candidacy(Option<String>),
+    /// The answer says whether the node has founded the cluster.
+    Found(Box<Founding>),
     /// A question about one of several groups.
     About(GroupId, Box<Question>),
 }
@@ -90,7 +97,7 @@ pub(crate) async fn open(
     address: &str,
     question: Question,
 ) -> Result<Answers, TransportError> {
-    let (is_stream, question): (bool, String) = (question.is_stream(), json(&question));
+    let (is_stream, question): (bool, String) = (question.is_stream(), ascii(&json(&question)));
     let send = async |address: &str| match is_stream {
         true => shared.endpoint.request_stream(peer, address, &question).await,
         false => shared.endpoint.request(peer, address, &question).await,
@@ -101,6 +108,15 @@ pub(crate) async fn open(
         Some(other) if opened.is_err() && other != address => send(&other).await.or(opened),
         _ => opened,
     }
+}
+
+/// A question travels in a header. In JSON, other characters appear only in strings, where they have escapes.
+fn ascii(json: &str) -> String {
+    let escape = |unit: u16| match u8::try_from(unit) {
+        Ok(byte @ ..0x7f) => char::from(byte).to_string(),
+        _ => format!("\\u{unit:04x}"),
+    };
+    json.encode_utf16().map(escape).collect()
 }
 
 /// Asks another node, and waits for its only answer.

@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::{
     clock_skew, compat,
     rpc::{self, Question},
+    settings_comparison,
     state::shared::Shared,
 };
 
@@ -291,6 +292,7 @@ impl Shared {
             statuses.retain(|id, _| only.is_none_or(|only| only == *id));
         }
         clock_skew::report(&mut survey.evidence, began.elapsed());
+        settings_comparison::report(&mut survey.evidence);
         survey.show_addresses_in_use();
         survey.judge(id);
         survey

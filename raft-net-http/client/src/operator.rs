@@ -21,7 +21,10 @@ use serde_json::Value;
 use self::backup::BackupBody;
 use crate::{
     Compared, Reason,
-    changes::{CommandSkip, CommandSkipped, LeaderChange, MembersChange, Purged, SizeChange, SnapshotsTaken},
+    changes::{
+        CommandSkip, CommandSkipped, Created, Creation, LeaderChange, MembersChange, Purged, SizeChange,
+        SnapshotsTaken,
+    },
     cluster::Cluster,
     events::{ChangeEvent, StatusEvent},
     groups::Overview,
@@ -196,6 +199,16 @@ impl Operator {
     /// Every [`ClientError`].
     pub fn take_snapshots(&self) -> Result<SnapshotsTaken, ClientError> {
         self.repeat(|| self.http.supervised().write("/raft/v1/snapshot", &()))
+    }
+
+    /// Creates the cluster, or finishes its creation. Changes nothing if it exists. A restore can take minutes,
+    /// so give the operator a long timeout. This method does not retry a refusal.
+    ///
+    /// # Errors
+    ///
+    /// Every [`ClientError`].
+    pub fn create_cluster(&self, creation: &Creation) -> Result<Created, ClientError> {
+        self.http.supervised().write("/raft/v1/init", creation)
     }
 
     /// Replaces the log of every node with a snapshot, and deletes the files that contain older data.

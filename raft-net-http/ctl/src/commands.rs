@@ -13,7 +13,7 @@ use crate::{
         CERTS_VARIABLE, DEFAULT_NODES, NODE_VARIABLE, TOKEN_VARIABLE, any_path, endpoints, group, integer,
         optional_path, parent, path, switch,
     },
-    leader, members, outbox, placement, recover, resize, shards, skip, snapshot, status, tokens, trace,
+    init, leader, members, outbox, placement, recover, resize, shards, skip, snapshot, status, tokens, trace,
     watch,
 };
 
@@ -30,7 +30,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, out: &mut dyn Write) -
     let Some((command, flags)) = matches.subcommand() else { return Ok(()) };
     let changes = matches!(
         (command, flags.subcommand_name()),
-        ("member" | "resize" | "leader" | "skip" | "snapshot" | "purge" | "write" | "certs", _)
+        ("init" | "member" | "resize" | "leader" | "skip" | "snapshot" | "purge" | "write" | "certs", _)
             | ("backup", Some("save"))
             | ("outbox", Some("skip"))
             | ("shard", Some("join" | "leave" | "move" | "balance" | "recover" | "restore"))
@@ -64,6 +64,7 @@ fn run_command(command: &str, flags: &ArgMatches, out: &mut dyn Write) -> Result
     }
     let operator = operator(flags, TIMEOUT)?;
     match command {
+        "init" => init::run(&self::operator(flags, 1080 * TIMEOUT)?, TIMEOUT, flags, json, out),
         "status" => status::show(&operator, json, out),
         "watch" => watch::watch(&operator, json, out),
         "health" => status::check(
@@ -137,6 +138,7 @@ pub fn command_line() -> Command {
         )
         .args(connection_options())
         .arg(switch("json", "Print JSON").global(true))
+        .subcommand(init::command())
         .subcommand(Command::new("status").about("Show the state of the cluster and of each node"))
         .subcommand(Command::new("watch").about("Print what happens on all nodes, such as an election"))
         .subcommand(

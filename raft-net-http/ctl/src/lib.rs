@@ -11,6 +11,7 @@ mod compare;
 pub mod dev;
 mod flags;
 mod groups;
+mod init;
 mod leader;
 mod members;
 mod meter;

@@ -155,6 +155,29 @@ impl SizeChange {
     }
 }
 
+/// Creates the cluster from its empty nodes: `POST /raft/v1/init`. The answer is [`Created`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Creation {
+    /// The backup with which the cluster begins: the name of a file in `backup_to`, a path on the nodes, or
+    /// `s3://bucket/path/file`.
+    pub restore: Option<String>,
+    /// Consents to a cluster that lacks data of the backups in `backup_to`. It must name the last-saved one.
+    pub despite: Option<String>,
+}
+
+/// The answer to a [`Creation`]. The cluster has a leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Created {
+    /// `false` if the cluster has existed before the request.
+    pub is_new: bool,
+    /// A risk of the new cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+}
+
 /// Transfers leadership: `POST /raft/v1/leader`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]

@@ -24,7 +24,7 @@ use raft_net_http::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    defaults::{Defaults, for_service},
+    defaults::{ChosenDefaults, Defaults},
     form,
     initial_state::InitialState,
     logging,
@@ -118,7 +118,7 @@ pub struct ServiceBuilder<S, M: BatchStateMachine = SerdeMachine<S>> {
     /// Returns a notice about the data that this build can't reach.
     pub(crate) unlisted_tables: fn(&M) -> Option<String>,
     settings: Option<Settings>,
-    defaults: Defaults,
+    defaults: ChosenDefaults,
     steps: Vec<Step<M>>,
     has_storage: bool,
     has_snapshots: bool,
@@ -141,7 +141,7 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
             initial_state: None,
             unlisted_tables: |_| None,
             settings: None,
-            defaults: Defaults::default(),
+            defaults: ChosenDefaults::default(),
             steps: Vec::new(),
             has_storage: false,
             has_snapshots: false,
@@ -152,6 +152,19 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
     /// Sets the settings. Default: [`Settings::of_this_process`], which exits if they are invalid.
     pub fn settings(mut self, settings: Settings) -> ServiceBuilder<S, M> {
         self.settings = Some(settings);
+        self
+    }
+
+    /// Chooses a list of defaults for the framework's settings. Use [`Defaults::V2`] in a new program.
+    /// [`default_setting`](ServiceBuilder::default_setting), a flag, a variable or the file can still change
+    /// each of them. Together with `settings`, this only closes the client routes.
+    ///
+    /// # Panics
+    ///
+    /// `read_settings` has already read the settings.
+    #[track_caller]
+    pub fn defaults(mut self, defaults: Defaults) -> ServiceBuilder<S, M> {
+        self.defaults.choose(defaults);
         self
     }
 
@@ -283,7 +296,7 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
     pub async fn start(mut self) -> Result<Service<S, M>, Box<dyn Error>> {
         let settings: Settings;
         (self, settings) = self.take_settings();
-        let settings = for_service(settings);
+        let settings = self.defaults.complete(settings);
         logging::start();
         if settings.witness {
             return Err(

@@ -6,25 +6,70 @@ use raft_net_http::{
     settings::{DEFINITIONS, Definition},
 };
 
-#[derive(Default)]
-pub(crate) struct Defaults {
-    all: Vec<Definition>,
-    /// How many there were when the builder read the settings.
-    used: usize,
+/// A named list of defaults for the settings, for [`ServiceBuilder::defaults`](crate::ServiceBuilder::defaults).
+///
+/// A list never changes after its release, so no upgrade changes what your program does. A later release adds
+/// a new list instead. A program that chooses none has the first defaults, those of `--help`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Defaults {
+    /// The recommended defaults since 0.1.6:
+    ///
+    /// | Setting | Effect |
+    /// |---|---|
+    /// | `join = "auto"` | Empty nodes wait for their cluster. `raftctl init` creates it. |
+    /// | `self_repair = true` | The cluster replaces lost disks, and admits new nodes. |
+    /// | `voters_return = true` | A voter that returns gets its place back from the spare. |
+    /// | `client_routes = false` | Only your handlers submit commands, until you [open the routes](crate::Service::with_client_routes). |
+    V2,
 }
 
 impl Defaults {
+    fn settings(self) -> &'static [(&'static str, &'static str)] {
+        match self {
+            Defaults::V2 => &[
+                ("join", "auto"),
+                ("self_repair", "true"),
+                ("voters_return", "true"),
+                ("client_routes", "false"),
+            ],
+        }
+    }
+}
+
+/// The defaults that a program has chosen. Later ones win.
+#[derive(Default)]
+pub(crate) struct ChosenDefaults {
+    list: Option<Defaults>,
+    all: Vec<Definition>,
+    /// How many there were when the builder read the settings.
+    used: Option<usize>,
+}
+
+impl ChosenDefaults {
     #[track_caller]
     pub(crate) fn add(&mut self, name: &str, default: &'static str) {
-        match DEFINITIONS.iter().find(|it| it.name == name && !it.required) {
-            Some(definition) => self.all.push(Definition { default, ..*definition }),
-            None => panic!("the framework has no optional setting with the name `{name}`"),
-        }
+        self.all.push(definition(name, default));
+    }
+
+    #[track_caller]
+    pub(crate) fn choose(&mut self, list: Defaults) {
+        assert!(self.used.is_none(), "call `defaults` before `read_settings`");
+        self.list = Some(list);
     }
 
     pub(crate) fn with_own(&mut self, own: &[Definition]) -> Vec<Definition> {
-        self.used = self.all.len();
-        [&self.all, own].concat()
+        self.used = Some(self.all.len());
+        let listed = self.list.iter().flat_map(|list| list.settings()).map(|it| definition(it.0, it.1));
+        listed.chain(self.all.iter().chain(own).copied()).collect()
+    }
+
+    /// Does the same as [`for_service`], and closes the client routes if the list says so.
+    pub(crate) fn complete(&self, mut settings: Settings) -> Settings {
+        if self.list.is_some() {
+            settings.raft.client_routes.get_or_insert(false);
+        }
+        for_service(settings)
     }
 
     /// Reports the settings that have not reached the `config` of the node.
@@ -34,13 +79,25 @@ impl Defaults {
             let message = "`configure` has replaced the whole `Config`, so the node ignores its settings. \
                            Use `default_setting`.";
             endpoint.warn(ProblemKind::SettingsAreIgnored, message);
-        } else if let Some(Definition { name, .. }) = self.all.get(self.used) {
+        } else if let Some(Definition { name, .. }) = self.all.get(self.used.unwrap_or(0)) {
             let message = format!(
                 "The default for `{name}` has no effect. Call `default_setting` before `read_settings`, and \
                  not together with `settings`."
             );
             endpoint.warn(ProblemKind::SettingsAreIgnored, &message);
+        } else if self.list.is_some() && self.used.is_none() && !config.self_repair && !config.drill {
+            let message = "Together with `settings`, `defaults` only closes the client routes. Set the other \
+                           values in those settings, or let the builder read them.";
+            endpoint.warn(ProblemKind::SettingsAreIgnored, message);
         }
+    }
+}
+
+#[track_caller]
+fn definition(name: &str, default: &'static str) -> Definition {
+    match DEFINITIONS.iter().find(|it| it.name == name && !it.required) {
+        Some(definition) => Definition { default, ..*definition },
+        None => panic!("the framework has no optional setting with the name `{name}`"),
     }
 }
 

@@ -20,6 +20,15 @@ use crate::{
 };
 
 impl<S: 'static, M: BatchStateMachine> Service<S, M> {
+    /// Opens `/raft/v1/write`, `/raft/v1/session` and `/raft/v1/query`, which the
+    /// [recommended defaults](crate::Defaults::V2) close. Every caller with the role `client` can then submit any
+    /// command, past your handlers. [`Service::with_command_check`] opens them with a check.
+    #[must_use = "only the returned handle serves these routes"]
+    pub fn with_client_routes(mut self) -> Service<S, M> {
+        ServerParts::make_mut(&mut self.server).closed = &[];
+        self
+    }
+
     /// Adds a check that sees each command sent to `/raft/v1/write`, in any encoding, alone or in a batch.
     /// That route does not pass through your handlers. If the check returns an error, the client gets that
     /// error, and the command never reaches the log.
@@ -91,6 +100,13 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
 }
 
 impl<S: 'static, M: Sharded> ShardedService<S, M> {
+    /// Does the same as [`Service::with_client_routes`].
+    #[must_use = "only the returned handle serves these routes"]
+    pub fn with_client_routes(mut self) -> ShardedService<S, M> {
+        ServerParts::make_mut(&mut self.server).closed = &[];
+        self
+    }
+
     /// Does the same as [`Service::with_command_check`].
     #[must_use = "only the returned handle checks commands"]
     pub fn with_command_check(

@@ -20,8 +20,14 @@ use raft_actor::{
     runtime::BoxFuture,
 };
 use raft_actor_admin::Admin;
+use raft_actor_client::{
+    ApiError,
+    error::ErrorKind,
+    requests::{QUERY_PATH, SESSION_PATH, WRITE_PATH},
+};
 use raft_net_http::{
     Endpoint, Settings,
+    api::Failure,
     internal::{CommandCheck, Embedded, OtherServer, PublicPaths},
     run,
     run::Served,
@@ -84,6 +90,8 @@ pub(crate) struct ServerParts {
     /// The route that describes `api`.
     pub(crate) description: Option<Routes>,
     pub(crate) command_check: CommandCheck,
+    /// The paths of `api` that the program has not opened. A check of commands opens all of them.
+    pub(crate) closed: &'static [&'static str],
     pub(crate) admin: Admin,
     pub(crate) public: PublicPaths,
     embedded: Embedded,
@@ -103,7 +111,9 @@ impl ServerParts {
         let (public, embedded) = (PublicPaths::default(), Embedded::new((&settings).into()));
         let command_check = CommandCheck::default();
         let (own_api, description) = (None, None);
+        let is_closed: bool = settings.raft.client_routes == Some(false);
         ServerParts {
+            closed: if is_closed { &[WRITE_PATH, SESSION_PATH, QUERY_PATH] } else { &[] },
             nodes,
             settings,
             endpoint,
@@ -124,7 +134,14 @@ impl ServerParts {
         Arc::make_mut(parts)
     }
 
-    /// Does the same for a change that keeps some commands of clients out of the log.
+    /// Opens the route for queries, but no other.
+    pub(crate) fn open_queries(&mut self) {
+        if !self.closed.is_empty() {
+            self.closed = &[WRITE_PATH, SESSION_PATH];
+        }
+    }
+
+    /// Does the same as `make_mut` for a change that keeps some commands of clients out of the log.
     pub(crate) fn restrict(parts: &mut Arc<ServerParts>) -> &mut ServerParts {
         parts.is_restricted.store(true, Ordering::Relaxed);
         Arc::make_mut(parts)
@@ -175,7 +192,8 @@ impl ServerParts {
 
     fn mount_framework(&self, app: &mut web::ServiceConfig) {
         let distrusts_callers = self.is_restricted.load(Ordering::Relaxed) || !self.public.is_empty();
-        if distrusts_callers && self.command_check.is_empty() && self.own_api.is_none() {
+        let is_unchecked: bool = self.command_check.is_empty() && self.own_api.is_none();
+        if distrusts_callers && is_unchecked && self.closed.is_empty() {
             let message = "Callers with the role `client` can send any command to /raft/v1/write, past the \
                            handlers. Call `with_command_check` or `with_client_api` before `serve` or \
                            `routes`.";
@@ -186,6 +204,9 @@ impl ServerParts {
             // An application's routes must not hide the admin routes. Those of `ShardApi` replace some.
             Some(own_api) => app.configure(self.admin.routes()).configure(&**own_api),
             None => {
+                for path in self.closed.iter().filter(|_| is_unchecked) {
+                    app.service(web::resource(*path).to(refuse_closed));
+                }
                 self.description.iter().for_each(|route| route(app));
                 app.configure(&*self.api).configure(self.admin.routes())
             }
@@ -195,4 +216,10 @@ impl ServerParts {
             // must not receive them.
             .service(web::scope("/raft").default_service(web::to(HttpResponse::NotFound)));
     }
+}
+
+async fn refuse_closed() -> Result<HttpResponse, Failure> {
+    let message = "this program has not opened the route; use its own routes, or let it call \
+                   `with_client_routes`, `with_command_check` or `with_queries`";
+    Err(Failure(ApiError::new(ErrorKind::Forbidden, message)))
 }

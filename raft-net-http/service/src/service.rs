@@ -54,7 +54,9 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
         M: Queries,
     {
         let api = routes_of(Api::new(&self.node, &self.server.endpoint), self.settings());
-        ServerParts::make_mut(&mut self.server).api = api;
+        let server: &mut ServerParts = ServerParts::make_mut(&mut self.server);
+        server.api = api;
+        server.open_queries();
         self
     }
 

@@ -17,7 +17,7 @@ use raft_net_http::{
 
 use crate::{
     builder::exit,
-    defaults::{Defaults, for_service},
+    defaults::{ChosenDefaults, Defaults},
     initial_state::InitialState,
     logging,
     offline::{self, program::Program},
@@ -76,7 +76,7 @@ pub struct ShardedServiceBuilder<S, M: Sharded = SerdeMachine<S>> {
     initial_groups: u32,
     shards: u32,
     settings: Option<Settings>,
-    defaults: Defaults,
+    defaults: ChosenDefaults,
     runtime: Option<SharedRuntime>,
     transport: Option<WithTransport>,
     storage: Option<WithStorage<M>>,
@@ -91,7 +91,7 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
             initial_groups: INITIAL_GROUPS,
             shards: SHARDS,
             settings: None,
-            defaults: Defaults::default(),
+            defaults: ChosenDefaults::default(),
             runtime: None,
             transport: None,
             storage: None,
@@ -115,6 +115,17 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
     /// Sets the settings. Default: [`Settings::of_this_process`], which exits if they are invalid.
     pub fn settings(self, settings: Settings) -> ShardedServiceBuilder<S, M> {
         ShardedServiceBuilder { settings: Some(settings), ..self }
+    }
+
+    /// Does the same as [`ServiceBuilder::defaults`](crate::ServiceBuilder::defaults).
+    ///
+    /// # Panics
+    ///
+    /// `read_settings` has already read the settings.
+    #[track_caller]
+    pub fn defaults(mut self, defaults: Defaults) -> ShardedServiceBuilder<S, M> {
+        self.defaults.choose(defaults);
+        self
     }
 
     /// Does the same as [`ServiceBuilder::default_setting`](crate::ServiceBuilder::default_setting).
@@ -190,7 +201,7 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
             self = self.read_settings(&[], |_| ()).0;
         }
         let uses_files: bool = self.storage.is_none();
-        let settings = for_service(self.settings.expect("`read_settings` sets them"));
+        let settings = self.defaults.complete(self.settings.expect("`read_settings` sets them"));
         logging::start();
         let runtime: SharedRuntime = match self.runtime {
             Some(runtime) => runtime,

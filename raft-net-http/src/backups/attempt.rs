@@ -13,6 +13,7 @@ use super::{
     destination::{Destination, Pieces},
     lineage::{Lineage, Selection},
     name::Name,
+    retention::{Others, Retention},
 };
 
 /// The backups at one destination, at one moment.
@@ -37,6 +38,7 @@ pub(super) struct Memory {
     unverified: Option<Name>,
     /// The backups that have existed before their interval, so they are older than their dates.
     postdated: BTreeSet<Name>,
+    pub(super) others: Others,
 }
 
 impl Attempt<'_> {
@@ -139,15 +141,13 @@ impl Attempt<'_> {
         })
     }
 
-    /// Returns the backups to keep and the expired ones, newest first. It counts intervals instead of files,
-    /// so nodes that save at the same time don't shorten the history.
+    /// Returns the backups to keep and the expired ones, newest first.
     fn split(&self, mut names: Vec<Name>) -> (Vec<Name>, Vec<Name>) {
         names.sort_by(|one, other| other.cmp(one));
-        let mut intervals: BTreeSet<u64> = BTreeSet::new();
-        names.into_iter().partition(|name| {
-            intervals.insert(self.interval_of(name.seconds));
-            intervals.len() as u64 <= self.keep
-        })
+        let own = Retention { interval_seconds: self.interval_seconds, keep: self.keep };
+        let others = self.memory.others.known.values().map(|it| it.count_kept(&names));
+        let expired: Vec<Name> = names.split_off(others.fold(own.count_kept(&names), usize::max));
+        (names, expired)
     }
 
     /// Deletes that backup only if it is damaged, because other nodes may have verified it in the meantime.

@@ -5,6 +5,7 @@ use std::{
     io::{self, ErrorKind, Read},
     iter,
     time::Duration,
+    time::SystemTime,
 };
 
 use bytes::{Buf, Bytes};
@@ -138,8 +139,9 @@ impl Destination for Bucket {
         Ok(Box::new(Download { bucket: self, name, e_tag, size, received: 0, body_start: 0, body, piece }))
     }
 
-    fn size(&self, name: &str) -> io::Result<u64> {
-        Ok(self.get(name, GetOptions::new())?.meta.size)
+    fn metadata(&self, name: &str) -> io::Result<(u64, SystemTime)> {
+        let meta = self.get(name, GetOptions::new())?.meta;
+        Ok((meta.size, meta.last_modified.into()))
     }
 
     fn check_writable(&self, name: &str) -> io::Result<()> {

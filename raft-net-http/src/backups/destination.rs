@@ -1,11 +1,13 @@
 //! What scheduled backups need from a directory or a bucket.
 
-use std::io::{self, Read};
+use std::{
+    io::{self, Read},
+    time::SystemTime,
+};
 
 use bytes::Bytes;
 
 /// The kind of an error of the network or the server.
-#[cfg(any(feature = "s3", feature = "settings"))]
 pub(crate) const UNAVAILABLE: io::ErrorKind = io::ErrorKind::NotConnected;
 
 /// The pieces of a file. An error means that the file is incomplete.
@@ -18,11 +20,8 @@ pub(crate) trait Destination {
 
     fn open(&self, name: &str) -> io::Result<Box<dyn Read + '_>>;
 
-    #[cfg_attr(
-        not(feature = "settings"),
-        expect(dead_code, reason = "only the advice for a restore uses it")
-    )]
-    fn size(&self, name: &str) -> io::Result<u64>;
+    /// Returns the size of a file, and when it was saved, by the clock of the destination.
+    fn metadata(&self, name: &str) -> io::Result<(u64, SystemTime)>;
 
     /// Checks that a file with this name can be created, and leaves none.
     fn check_writable(&self, name: &str) -> io::Result<()>;

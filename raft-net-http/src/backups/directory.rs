@@ -5,6 +5,7 @@ use std::{
     io::{self, ErrorKind, Read, Write},
     os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
+    time::SystemTime,
 };
 
 use raft_actor::internal::sync_shared_directory;
@@ -78,8 +79,9 @@ impl Destination for Directory {
         Ok(Box::new(file))
     }
 
-    fn size(&self, name: &str) -> io::Result<u64> {
-        Ok(fs::metadata(self.path.join(name))?.len())
+    fn metadata(&self, name: &str) -> io::Result<(u64, SystemTime)> {
+        let metadata = fs::metadata(self.path.join(name))?;
+        Ok((metadata.len(), metadata.modified()?))
     }
 
     fn check_writable(&self, _: &str) -> io::Result<()> {

@@ -36,7 +36,7 @@ impl Lineage {
 
     /// An older backup belongs to a cluster if it shares a data directory with it or with a newer backup, so
     /// all machines can be replaced over time.
-    fn admit(&mut self, older: &Lineage) -> bool {
+    pub(super) fn admit(&mut self, older: &Lineage) -> bool {
         let (ours, theirs) = (&self.incarnations, &older.incarnations);
         let belongs = self.genesis == older.genesis && (ours == theirs || !ours.is_disjoint(theirs));
         if belongs {
@@ -77,8 +77,7 @@ pub(super) struct Selection {
 }
 
 /// Sorts backups with one cluster id into their clusters, newest first. Also returns the unreadable ones.
-#[cfg(feature = "settings")]
-pub(crate) fn lineages(destination: &dyn Destination, newest_first: &[Name]) -> (Vec<Vec<Name>>, Vec<Name>) {
+pub(super) fn lineages(destination: &dyn Destination, newest_first: &[Name]) -> (Vec<Vec<Name>>, Vec<Name>) {
     let (mut clusters, mut unreadable): (Vec<(Lineage, Vec<Name>)>, Vec<Name>) = Default::default();
     for name in newest_first {
         let Ok(Some(lineage)) = Lineage::read(destination, name) else {

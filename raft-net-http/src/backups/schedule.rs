@@ -18,6 +18,7 @@ use raft_actor::{
     membership::Membership,
     node::AnyNode,
     runtime::Backoff,
+    transport::Transport,
     types::{ClusterId, LogIndex, NodeId},
 };
 use raft_actor_protocol::printable;
@@ -69,12 +70,13 @@ impl Schedule {
         nodes: Option<Nodes>,
         cluster: ClusterId,
         data: Option<PathBuf>,
+        peers: Option<Arc<dyn Transport>>,
         progress: &Arc<Progress>,
     ) {
         progress.started.call_once(|| {
             let (schedule, shared) = (self.clone(), progress.clone());
             let run = move || {
-                if let Err(error) = schedule.run(nodes, cluster, data.as_deref(), &shared) {
+                if let Err(error) = schedule.run(nodes, cluster, data.as_deref(), peers, &shared) {
                     give_up(&shared, &error);
                 }
             };
@@ -89,11 +91,12 @@ impl Schedule {
         nodes: Option<Nodes>,
         cluster: ClusterId,
         data: Option<&Path>,
+        peers: Option<Arc<dyn Transport>>,
         progress: &Progress,
     ) -> io::Result<()> {
         let location: &Location = self.location.as_ref().map_err(|problem| io::Error::other(*problem))?;
         let nodes = nodes.ok_or_else(|| io::Error::other("the server runs neither a `Node` nor `Groups`"))?;
-        let source = Source::new(nodes, cluster)?;
+        let source = Source::new(nodes, cluster, peers)?;
         let (mut done, mut memory, pause_max) = (None, Memory::default(), RETRY_MAX.min(self.interval));
         let (mut retry_at, mut backoff) = (Instant::now(), Backoff::new(RETRY_MIN, pause_max));
         // Each retry of the retention reads the whole backup again.
@@ -174,7 +177,7 @@ impl Schedule {
 
     /// Returns the backup of the current interval, and saves it first if there is none. Then deletes old
     /// ones, and also returns the result of that. Unless this node has written that backup, it deletes only
-    /// its own, so a wrong `backup_keep` spares those of other nodes until this node saves a backup.
+    /// its own, for which it may be the only one with the permission.
     fn attempt(
         &self,
         destination: &dyn Destination,
@@ -197,7 +200,10 @@ impl Schedule {
         let members = || source.runtime.block_on(node.membership());
         let name: Name = attempt.current(&members())?.map_or_else(|| save(&mut attempt, source, node), Ok)?;
         let writer: Option<NodeId> = (name.node != node.id()).then(|| node.id());
-        Ok((name, attempt.delete_old(&members(), writer)))
+        let others = &mut attempt.memory.others;
+        let ask = |peers| source.runtime.block_on(async { others.ask(&node.status().await, peers).await });
+        let may_delete: bool = source.peers.as_deref().is_none_or(ask);
+        Ok((name, if may_delete { attempt.delete_old(&members(), writer) } else { Ok(()) }))
     }
 }
 

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use raft_actor::{
     backup::Backup,
     node::{AnyNode, Consistency},
+    transport::Transport,
     types::ClusterId,
 };
 use tokio::{
@@ -34,12 +35,18 @@ type BoxedPieces<'a> = Box<dyn Iterator<Item = io::Result<Bytes>> + 'a>;
 pub(super) struct Source {
     nodes: Nodes,
     pub(super) cluster: ClusterId,
+    /// Reaches the admin routes of the other members, if the program has them.
+    pub(super) peers: Option<Arc<dyn Transport>>,
     pub(super) runtime: Runtime,
 }
 
 impl Source {
-    pub(super) fn new(nodes: Nodes, cluster: ClusterId) -> io::Result<Source> {
-        Ok(Source { nodes, cluster, runtime: Builder::new_current_thread().enable_all().build()? })
+    pub(super) fn new(
+        nodes: Nodes,
+        cluster: ClusterId,
+        peers: Option<Arc<dyn Transport>>,
+    ) -> io::Result<Source> {
+        Ok(Source { nodes, cluster, peers, runtime: Builder::new_current_thread().enable_all().build()? })
     }
 
     pub(super) fn node(&self) -> Option<Arc<dyn AnyNode>> {

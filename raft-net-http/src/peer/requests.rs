@@ -107,6 +107,12 @@ impl Endpoint {
             let reason: &str = "this node has too many open requests to other nodes; retry later";
             return Err(unreachable(peer, address, reason.into()));
         };
+        let transport: HttpTransport = self.transport_for_requests();
+        let opened = transport.open(peer, address, REQUEST_PATH, headers, ANSWER_BYTES_MAX).await;
+        opened.map(|(socket, _)| Answers { socket, _permit: permit })
+    }
+
+    pub(crate) fn transport_for_requests(&self) -> HttpTransport {
         let mut transport = HttpTransport::new(self.cluster, self.node);
         if let Some(tls) = self.tls.get() {
             transport = transport.with_tls(tls.clone());
@@ -114,8 +120,7 @@ impl Endpoint {
         if let Some(is_sharded) = self.is_sharded {
             transport = transport.with_sharding(is_sharded);
         }
-        let opened = transport.open(peer, address, REQUEST_PATH, headers, ANSWER_BYTES_MAX).await;
-        opened.map(|(socket, _)| Answers { socket, _permit: permit })
+        transport
     }
 }
 

@@ -19,6 +19,7 @@ use raft_actor::{
     config::Config,
     internal::ProblemKind,
     runtime::{BoxFuture, use_batch_scheduling},
+    transport::Transport,
     types::NodeId,
 };
 use tokio::sync::oneshot;
@@ -39,7 +40,7 @@ use super::{
 };
 use crate::{
     Endpoint, FrameLimits, RequestGuard, Tls,
-    backups::schedule::Schedule,
+    backups::{init::InitSettings, schedule::Schedule},
     common::{file_budget::FileBudget, next_start::NextStart},
     nodes::{Nodes, Served},
     peer::join::Join,
@@ -64,6 +65,8 @@ pub struct Listen {
     pub(crate) join: Option<Join>,
     /// Whether the node would restore a backup if it were empty.
     pub(crate) restores: bool,
+    /// Set if the node has `Settings`.
+    pub(crate) init: Option<InitSettings>,
     pub(crate) next_start: Option<Arc<dyn NextStart>>,
     skips_panics: bool,
     notifies_systemd: bool,
@@ -91,6 +94,7 @@ impl Listen {
             self_repair: false,
             join: None,
             restores: false,
+            init: None,
             next_start: None,
             skips_panics: false,
             notifies_systemd: true,
@@ -189,6 +193,9 @@ impl Listen {
         }
         let tokens = self.guard.tokens().map(|tokens| Arc::new(tokens) as Arc<dyn NextStart>);
         endpoint.next_start.get_or_init(|| tokens.into_iter().chain(self.next_start.clone()).collect());
+        if let Some(init) = &self.init {
+            endpoint.init.get_or_init(|| init.clone());
+        }
         if let Some(data) = &self.data {
             endpoint.data.get_or_init(|| data.clone());
         }
@@ -232,7 +239,10 @@ pub(super) fn start_servers(
 ) -> Starting {
     let endpoint: Endpoint = listen.endpoint_for(node, endpoint);
     if let Some(backups) = &listen.backups {
-        backups.start(node.served_nodes(), endpoint.cluster, endpoint.data.get().cloned(), &endpoint.backups);
+        let (data, transport) = (endpoint.data.get().cloned(), endpoint.transport_for_requests());
+        // Only the admin routes respond to requests for the settings.
+        let peers = endpoint.responder.get().map(|_| Arc::new(transport) as Arc<dyn Transport>);
+        backups.start(node.served_nodes(), endpoint.cluster, data, peers, &endpoint.backups);
     }
     let routes = Mutex::new(routes);
     let routes = move |config: &mut web::ServiceConfig| {

@@ -13,7 +13,7 @@ use raft_actor::{internal::ProblemKind, status::Alarm};
 
 use crate::{
     Endpoint, Tls,
-    backups::progress::Progress,
+    backups::{init::InitSettings, progress::Progress},
     common::{disk_reserve::disk_reserve, next_start::NextStart},
 };
 
@@ -22,6 +22,7 @@ use crate::{
 pub struct Resources {
     tls: Arc<OnceLock<Tls>>,
     data: Arc<OnceLock<PathBuf>>,
+    init: Arc<OnceLock<InitSettings>>,
     backups: Arc<Progress>,
     next_start: Arc<OnceLock<Vec<Arc<dyn NextStart>>>>,
     /// The messages of [`Endpoint::warn`], by name.
@@ -48,7 +49,8 @@ impl Endpoint {
     /// Returns the resources of this node. They include those that [`run()`](crate::run()) sets later.
     pub fn resources(&self) -> Resources {
         let (tls, data, next_start) = (self.tls.clone(), self.data.clone(), self.next_start.clone());
-        Resources { tls, data, next_start, backups: self.backups.clone(), notices: self.notices.clone() }
+        let (init, backups, notices) = (self.init.clone(), self.backups.clone(), self.notices.clone());
+        Resources { tls, data, init, next_start, backups, notices }
     }
 
     /// Reports a likely mistake that a correct program can also make: once in the log, and as a notice in the
@@ -68,6 +70,12 @@ impl Resources {
     #[doc(hidden)]
     pub fn data(&self) -> Option<&Path> {
         self.data.get().map(PathBuf::as_path)
+    }
+
+    /// Returns `None` unless the server has `Settings`. This is public only for the admin routes.
+    #[doc(hidden)]
+    pub fn init_settings(&self) -> Option<&InitSettings> {
+        self.init.get()
     }
 
     /// Measures the resources. This blocks while the file system does not respond.

@@ -13,8 +13,8 @@ use rustix::{
     io::Errno,
 };
 
-use super::{Settings, SettingsError, backups::shards_in};
-use crate::backups::location::Location;
+use super::{Settings, SettingsError};
+use crate::backups::{fetch::read_header, location::Location};
 
 /// The deepest files that identify data are `group7/raft/META` and `group7/snapshots/*.snap`.
 const DEPTH_MAX: usize = 3;
@@ -118,7 +118,7 @@ impl Settings {
             let group: Option<&str> = name.extension().and_then(|extension| extension.to_str());
             name.file_stem() == file.file_name() && group.is_some_and(|group| group.parse::<u32>().is_ok())
         };
-        match shards_in(file) {
+        match read_header(file).map(|(_, shards)| shards) {
             Err(problem) if !(is_sharded.is_none() && entries(parent(file)).any(is_of_group)) => Err(problem),
             Ok(shards) if is_sharded == Some(shards.is_none()) => {
                 let kind: &str = if shards.is_some() { "a sharded cluster" } else { "one Raft group" };
@@ -137,14 +137,15 @@ impl Settings {
     }
 
     fn check_members(&self) -> Result<(), MembershipError> {
-        if self.join {
-            return Ok(());
-        }
+        if self.join { Ok(()) } else { self.initial_members().map(drop) }
+    }
+
+    pub(super) fn initial_members(&self) -> Result<Membership, MembershipError> {
         let mut members: Membership = Membership::new(self.members.clone())?;
         for (node, priority) in &self.priorities {
             members = members.with_priority(*node, *priority)?;
         }
-        self.witnesses.iter().try_fold(members, |members, node| members.with_witness(*node)).map(drop)
+        self.witnesses.iter().try_fold(members, |members, node| members.with_witness(*node))
     }
 }
 

@@ -43,7 +43,7 @@ impl Settings {
                  restore a backup into an empty directory; if release 0.1.4 has run a drill here, create the \
                  empty file {file}"
             )),
-            _ if self.raft.drill && self.join && !has_data => values.report(format!(
+            _ if self.raft.drill && self.join && !values.is_join_auto && !has_data => values.report(format!(
                 "drill: with `join`, this node could become a member of production; pass --join=false, a new \
                  `cluster_id`, and only the drill's nodes in `members`; to add a node to a running drill, \
                  create the empty file {file}"

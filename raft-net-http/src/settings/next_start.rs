@@ -129,6 +129,5 @@ fn sources(Origin { file, environment, flags, .. }: &Origin) -> Sources {
 }
 
 fn lacks_join(settings: &Settings) -> bool {
-    let is_trial = settings.raft.drill || std::env::var_os("RAFT_DEVELOPMENT").is_some();
-    settings.raft.self_repair && !settings.join && !is_trial
+    settings.raft.self_repair && !settings.join && !settings.is_trial()
 }

@@ -38,6 +38,7 @@ const ADDED: &[&str] = &[
     "backup_keep",
     "backup_to",
     "client_batches",
+    "client_routes",
     "drain_period_ms",
     "drill",
     "idempotency_key_lifetime",
@@ -52,6 +53,7 @@ const ADDED: &[&str] = &[
     "skip_panics",
     "voter_timeout",
     "voters",
+    "voters_return",
 ];
 
 /// Returns the row of the table that equals this definition, apart from the default.
@@ -133,10 +135,11 @@ table! {
         => peer_address: Some(values.address(name)).filter(|address| !address.is_empty()),
         "Address on which the node listens for other nodes, as host:port. By default, the node\n\
          uses `address` for both clients and nodes.";
-    new("join", "false") => join: values.flag(name),
-        "Join an existing cluster. With `self_repair`, an empty node asks the nodes in `members` to add it.\n\
-         Otherwise, it waits for `raftctl member add`, and `members` is not needed. Turn it on for all\n\
-         nodes once the cluster is healthy. Then a node that loses its data never forms a second cluster.";
+    new("join", "false") => join: read_join(values, name),
+        "An empty node waits for its cluster, so it never forms a second one. `raftctl init` creates the\n\
+         cluster. With `self_repair`, the node asks the nodes in `members` to add it, and otherwise waits for\n\
+         `raftctl member add`. `auto` is true, except in a drill, in `raftctl dev`, and for a single node on\n\
+         loopback.";
     required("members", r#"["1=127.0.0.1:7001", "2=127.0.0.1:7002", "3=127.0.0.1:7003"]"#)
         => members: read_members(values, name, join, &data),
         "Initial members of the cluster, as id=host:port. Use the same list on all initial members. The\n\
@@ -193,8 +196,11 @@ table! {
          This needs `self_repair`. With shards, it is the size of group 0, and a node without data takes\n\
          over the data groups of a dead one. Use the same value on every node. 0 turns this off.";
     new("voter_timeout", "10m") => voter_timeout: read_period(values, name).unwrap_or_default(),
-        "How long a node must make no progress before a spare replaces it for good, such as 30s or 1h.\n\
-         Time without a quorum does not count.";
+        "How long a node must make no progress before a spare replaces it, such as 30s or 1h. Time\n\
+         without a quorum does not count.";
+    new("voters_return", "false") => voters_return: values.flag(name),
+        "Give a node its vote and its data groups back from the spare, even if it returns after\n\
+         `voter_timeout`. This keeps the voters in their zones. Use the same value on every node.";
     new("heartbeat_interval_ms", "50") => heartbeat_interval: values.duration(name),
         "Time between heartbeats of a busy leader, in milliseconds. An idle leader sends a heartbeat every\n\
          election_timeout_min_ms / 3.";
@@ -220,6 +226,9 @@ table! {
     new("client_batches", "true") => client_batches: values.flag(name),
         "Accept requests with several writes or queries. Turn it off if a proxy or middleware checks,\n\
          limits or logs each call. Rust clients then send single requests.";
+    optional("client_routes", "false") => client_routes: values.parse(name, parse_bool),
+        "In a Service, serve /raft/v1/write, /raft/v1/session and /raft/v1/query although the program has not\n\
+         opened them. By default, this is false with the recommended defaults, and true without them.";
     new("notify_systemd", "true") => notify_systemd: values.flag(name),
         "In a unit with Type=notify, extend the start timeout while the node replays its log, and then\n\
          report that it is ready. Turn it off if the program notifies systemd itself.";
@@ -320,7 +329,7 @@ table! {
 }
 
 fn read_members(values: &mut Values, name: &str, join: bool, data: &Path) -> BTreeMap<NodeId, String> {
-    if join {
+    if join && !values.is_join_auto {
         // A node that joins a cluster gets the members from the log of the cluster.
         values.allow_empty(name);
     }
@@ -329,6 +338,16 @@ fn read_members(values: &mut Values, name: &str, join: bool, data: &Path) -> BTr
     let members = values.addresses(name, !has_log(data));
     // If a member could not be read, the later checks would only report that it is missing.
     if values.problems.len() == before { members } else { BTreeMap::new() }
+}
+
+/// [`Settings::read`] decides about `auto` when it knows the other settings.
+fn read_join(values: &mut Values, name: &str) -> bool {
+    values.is_join_auto = values.take_text_if(name, is_auto).is_some();
+    values.is_join_auto || values.flag(name)
+}
+
+fn is_auto(text: &str) -> bool {
+    matches!(&parse_list(text)[..], [word] if word.eq_ignore_ascii_case("auto"))
 }
 
 /// Refuses `1M`, because a minute in place of a month would delete backups or keys early.
@@ -356,7 +375,6 @@ fn read_period(values: &mut Values, name: &str) -> Option<Duration> {
 }
 
 fn read_workers(values: &mut Values, name: &str) -> usize {
-    let is_auto = |text: &str| matches!(&parse_list(text)[..], [word] if word.eq_ignore_ascii_case("auto"));
     match values.take_text_if(name, is_auto) {
         Some(_) => available_parallelism().map_or(1, |cores| (cores.get() - 1).clamp(1, AUTO_WORKERS_MAX)),
         None => bounded(values, name, 1, HTTP_WORKERS_MAX),

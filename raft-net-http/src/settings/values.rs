@@ -51,6 +51,7 @@ pub struct Values {
     has_certificates: bool,
     pub(super) problems: Vec<String>,
     pub(super) origin: Option<Origin>,
+    pub(super) is_join_auto: bool,
 }
 
 /// What a node needs to read its settings again.
@@ -71,7 +72,15 @@ impl Values {
             values.keys().filter(is_unknown).map(|name| unknown(name, all)).collect();
         problems.sort();
         let has_certificates: bool = values.get("certs").is_some_and(|certs| !is_unset(certs));
-        Values { values, definitions: kept, all: all.to_vec(), has_certificates, problems, origin: None }
+        Values {
+            values,
+            definitions: kept,
+            all: all.to_vec(),
+            has_certificates,
+            problems,
+            origin: None,
+            is_join_auto: false,
+        }
     }
 
     /// Adds a problem.

@@ -50,6 +50,8 @@ mod cache_eviction;
 mod catch_up_retention;
 #[path = "additions/cluster_time.rs"]
 mod cluster_time;
+#[path = "additions/creation.rs"]
+mod creation;
 #[path = "additions/deferred_snapshots.rs"]
 mod deferred_snapshots;
 #[path = "additions/failure_reports.rs"]

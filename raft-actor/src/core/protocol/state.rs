@@ -80,6 +80,8 @@ pub(crate) struct Protocol {
     pub(super) reported: Reported,
     /// Set until a restored or recovered cluster has skipped the log indexes of its predecessor.
     pub(super) skip: Option<super::terms_after_restore::Skip>,
+    /// The start of the node, on its own clock and as Unix time. `None` in a core without a node.
+    pub(super) started: Option<(Time, Duration)>,
 
     /// The effects of the current step.
     pub(super) effects: Effects,
@@ -369,6 +371,8 @@ pub(super) struct Identity {
     pub(super) vouched: BTreeMap<NodeId, u64>,
     /// The voters whose ignored vote has been reported.
     pub(super) ignored_voters: BTreeSet<NodeId>,
+    /// The snapshot with which this node [founds a cluster](super::creation), until its term is on disk.
+    pub(super) first_snapshot: Option<u64>,
 }
 
 impl Protocol {
@@ -430,6 +434,7 @@ impl Protocol {
             leader_first: LeaderFirst::default(),
             reported: Reported::default(),
             skip: None,
+            started: None,
             effects: Effects::new(),
             outbox: VecDeque::new(),
             reported_role: (Role::Follower, hard_state.term, None),

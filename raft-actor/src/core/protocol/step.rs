@@ -95,6 +95,8 @@ impl Protocol {
             Input::StepDown => self.become_follower(self.term(), None),
             Input::StateLost => self.state_lost(),
             Input::SkipCommand { id, index } => self.skip_command(id, index),
+            Input::FoundCluster { members } => self.found_cluster(members),
+            Input::FoundClusterFrom { snapshot } => self.found_cluster_from(snapshot),
             // No rule of the protocol depends on these.
             Input::PlannedTransfer { .. }
             | Input::PeerBusy { .. }
@@ -211,6 +213,7 @@ impl Protocol {
         if !was_hard_state_flushed && self.hard_state_is_flushed() {
             self.disk.vote_took = self.now.since(self.disk.vote_sent);
             self.vote_flushed();
+            self.restore_first_snapshot();
         }
     }
 

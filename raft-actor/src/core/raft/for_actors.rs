@@ -91,6 +91,7 @@ view! {
         may_be_second_cluster: bool,
         may_change_unasked: bool,
         admits_nodes: bool,
+        can_found_cluster: bool,
     }
 }
 

@@ -7,6 +7,7 @@ pub(crate) mod events;
 pub(crate) mod faults;
 pub(crate) mod groups;
 pub(crate) mod health;
+pub(crate) mod init;
 pub(crate) mod leadership;
 pub(crate) mod members;
 pub mod metrics;

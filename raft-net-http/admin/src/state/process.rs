@@ -31,6 +31,7 @@ const CHANGE_TIMEOUT_MIN: Duration = Duration::from_secs(15);
 pub(crate) struct Process {
     pub(crate) nodes: Nodes,
     pub(crate) purging: tokio::sync::Mutex<()>,
+    pub(crate) founding: tokio::sync::Mutex<()>,
     pub(crate) cluster_id: ClusterId,
     pub(crate) alarms: Alarms,
     pub(crate) resources: Resources,
@@ -46,6 +47,7 @@ impl Process {
         Process {
             nodes,
             purging: Default::default(),
+            founding: Default::default(),
             cluster_id,
             alarms,
             resources: endpoint.resources(),
@@ -152,6 +154,10 @@ impl Process {
                            handle a bounded number of deadlines, and stop at a full outbox. Change `fire` \
                            only behind `at.version`.";
             evidence.notices.insert(ProblemKind::FireIsSlow.name().to_owned(), message.to_owned());
+        }
+        // A sharded node reports its own settings, which differ from those of group 0.
+        if let Some(node) = self.nodes.main_group().filter(|_| evidence.settings.is_empty()) {
+            evidence.settings = node.known_config().map(Config::common_settings).unwrap_or_default();
         }
         evidence.framework_version = Some(FRAMEWORK_VERSION.to_owned());
         evidence.build = Some(build_id());

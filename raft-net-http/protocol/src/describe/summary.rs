@@ -55,7 +55,7 @@ pub(crate) fn summarize(cluster: &Cluster, health: &Health) -> Summary {
         return Summary {
             headline: format!("Node {asked} has not joined a cluster yet."),
             advice: "If it had data, check that its volume is mounted. Otherwise, add it through one of the \
-                     members. Only if no cluster exists yet, start its first nodes once with `--join=false`."
+                     members. Only if no cluster exists yet, create it with `raftctl init`."
                 .to_owned(),
             ..Summary::default()
         };

@@ -43,8 +43,8 @@ impl Destination for Site {
         Ok(Box::new(fs::File::open(self.path.path().join(name))?))
     }
 
-    fn size(&self, name: &str) -> io::Result<u64> {
-        Directory::new(self.path.path(), "test").size(name)
+    fn metadata(&self, name: &str) -> io::Result<(u64, std::time::SystemTime)> {
+        Directory::new(self.path.path(), "test").metadata(name)
     }
 
     fn save(&self, name: &str, pieces: Pieces<'_>) -> io::Result<()> {
@@ -80,7 +80,11 @@ impl Site {
     }
 
     fn with<T>(&self, now: u64, act: impl FnOnce(&mut Attempt) -> T) -> T {
-        let mut memory = Memory { unverified: self.unverified.get(), postdated: self.postdated.take() };
+        let mut memory = Memory {
+            unverified: self.unverified.get(),
+            postdated: self.postdated.take(),
+            ..Memory::default()
+        };
         let (destination, interval_seconds) = (self, DAY);
         let result = act(&mut Attempt {
             destination,

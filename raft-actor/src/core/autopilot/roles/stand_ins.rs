@@ -2,11 +2,17 @@
 //!
 //! Nobody knows whether the node will return. If it does not, the cluster has lost no fault tolerance. If it
 //! does within `voter_timeout`, it gets its vote back, so a rolling restart keeps the voters in their zones.
+//!
+//! With `voters_return`, a dead voter is a lender too, and no loan expires. The plan marks such a lender as
+//! *overdue*, so that the status shows a complete cluster without it.
 
 use std::collections::BTreeMap;
 
-use super::{Cluster, Next, Wait, cluster::record, first_step};
-use crate::{membership::MembershipChange, types::NodeId};
+use super::{Cluster, Next, Wait, Wanted, cluster::record, first_step};
+use crate::{
+    membership::{MembershipChange, plan::Plan},
+    types::NodeId,
+};
 
 /// Records that `new` takes the place of `old`. `loans` maps each lender to its borrower.
 ///
@@ -45,25 +51,38 @@ impl Cluster<'_> {
     }
 
     /// The step has its own plan, because a new role would end all loans of both nodes.
-    fn pass_vote(&self, old: NodeId, new: NodeId, text: String) -> Next {
+    pub(super) fn pass_vote(&self, old: NodeId, new: NodeId, text: String) -> Next {
         let mut plan = self.members.plan().clone();
         pass_on(&mut plan.stand_ins, old, new);
+        self.expire_loans(&mut plan);
         self.step(MembershipChange::new().promote(new).demote(old), Some(plan), text)
     }
 
-    /// Lets the borrowers keep the votes and the data groups of dead lenders, or all once spares are off.
+    /// Ends the loans of dead lenders, or marks them as overdue. Ends all loans once spares are off.
+    pub(super) fn expire_loans(&self, plan: &mut Plan) {
+        let Plan { stand_ins, lent_data, overdue, .. } = plan;
+        overdue.extend(self.members.nodes().filter(|node| self.member(*node).is_dead));
+        let Wanted { uses_spares, returns_voters, .. } = self.wanted;
+        for loans in [&mut *stand_ins, &mut *lent_data] {
+            loans.retain(|lender, _| uses_spares && (returns_voters || !overdue.contains(lender)));
+        }
+        overdue.retain(|node| stand_ins.contains_key(node) || lent_data.contains_key(node));
+    }
+
     pub(super) fn end_loans(&self) -> Next {
         let mut plan = self.members.plan().clone();
-        for loans in [&mut plan.stand_ins, &mut plan.lent_data] {
-            loans.retain(|lender, _| self.wanted.uses_spares && !self.member(*lender).is_dead);
-        }
+        self.expire_loans(&mut plan);
         if plan == *self.members.plan() { None } else { record(plan, None) }
+    }
+
+    pub(super) fn await_lender(&self, lender: NodeId) -> Next {
+        (!self.members.plan().overdue.contains(&lender)).then_some(Err(Wait::Recovery(lender)))
     }
 
     pub(super) fn return_vote(&self) -> Next {
         first_step(self.members.plan().stand_ins.iter().map(|(&lender, &borrower)| {
             if self.is_leader_new || !self.can_get_vote(lender) {
-                return Some(Err(Wait::Recovery(lender)));
+                return self.await_lender(lender);
             }
             // While another voter fails, the change would only risk the quorum.
             if let Some(node) =

@@ -14,7 +14,7 @@
 //! choice, and gets a successor for being stuck again only if that one is fit. So the data never circles.
 //! Only an operator clears the record, because a node may be able to copy data that it can't run with.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use super::{Cluster, Next, TakeOver, Wait, cluster::record, first_step};
 use crate::{
@@ -85,13 +85,18 @@ impl Cluster<'_> {
 
     fn succeed(&self, old: NodeId, new: NodeId) -> Next {
         let (mut plan, member) = (self.members.plan().clone(), self.member(old));
-        if member.is_dead || member.stuck_in.is_some() {
+        let lends: bool = match member.is_dead {
+            true => self.wanted.returns_voters && !self.is_unfit(old),
+            false => member.stuck_in.is_none(),
+        };
+        if !lends {
             plan.lent_data.remove(&old);
         } else if !plan.lent_data.values().any(|borrower| *borrower == old) {
             plan.lent_data.insert(old, new);
         }
         redirect(&mut plan, old, new);
         plan.successors.insert(old, new);
+        self.expire_loans(&mut plan);
         let cause = match member.stuck_in {
             Some(group) if member.responds && !member.is_dead => {
                 plan.unfit.insert(old);
@@ -137,17 +142,18 @@ impl Cluster<'_> {
             self.has_data(**borrower)
                 && (is_moving || (plan.successors.is_empty() && !self.has_data(**lender)))
         };
-        let mut loans = plan.lent_data.iter().filter(can_return).peekable();
-        if loans.peek().is_none() && plan.successors.is_empty() {
-            return record(Plan { lent_data: Default::default(), ..plan.clone() }, None);
+        let loans = BTreeMap::from_iter(plan.lent_data.iter().filter(can_return).map(|it| (*it.0, *it.1)));
+        let are_overdue: bool = loans.keys().all(|lender| plan.overdue.contains(lender));
+        if are_overdue && plan.successors.is_empty() && loans != plan.lent_data {
+            return record(Plan { lent_data: loans, ..plan.clone() }, None);
         }
-        first_step(loans.map(|(&lender, &borrower)| {
+        first_step(loans.into_iter().map(|(lender, borrower)| {
             let mut plan = plan.clone();
             // While another node is away, the lender may have to succeed that one.
             let fails = |it: &NodeId| !self.can_take_data(*it) || self.member(*it).stopped_since.is_some();
             let needed = self.members.nodes().filter(|it| self.has_data(*it) && *it != borrower);
             if let Some(node) = [lender].into_iter().chain(needed).find(fails) {
-                return Some(Err(Wait::Recovery(node)));
+                return self.await_lender(node);
             }
             redirect(&mut plan, borrower, lender);
             plan.successors.insert(borrower, lender);

@@ -21,7 +21,7 @@ use crate::{
     core::Effect,
     entry::{Entry, Payload, SnapshotMeta},
     snapshot::{ENTRIES_SKIPPED, TERMS_SKIPPED},
-    types::{LogId, LogIndex, Term, Time},
+    types::{LogId, LogIndex, Term},
 };
 
 /// The Unix time of term 0: the start of 2025. A late start keeps the terms near `TERM_JUMP_MAX`, which
@@ -67,16 +67,20 @@ pub(crate) fn counter_floor(last: LogIndex, unix_time: Duration) -> LogIndex {
 pub(super) struct Skip {
     /// The index of the new cluster's first entry.
     pub(super) first: LogIndex,
-    /// The start of the node, on its own clock and as Unix time.
-    started: (Time, Duration),
     /// Whether a leader has been seen at the new index.
     is_decided: bool,
 }
 
 impl Protocol {
-    /// Prepares the skip if the log is that of a new cluster from a backup or a survivor. Call this after
-    /// [`Protocol::with_snapshots`].
+    /// Call this after [`Protocol::with_snapshots`].
     pub(crate) fn with_unix_time(mut self, unix_time: Duration) -> Protocol {
+        self.started = Some((self.now, unix_time));
+        self.prepare_skip();
+        self
+    }
+
+    /// Prepares the skip if the log is that of a new cluster from a backup or a survivor.
+    pub(super) fn prepare_skip(&mut self) {
         let latest = self.snapshots.latest.as_ref();
         let restored = latest.filter(|it| it.is_backup_before_skip()).map(|it| it.last.index.next());
         let (id, membership) = self.log.membership();
@@ -84,17 +88,16 @@ impl Protocol {
             && membership.genesis() != self.log.previous_membership().genesis()
             && membership.nodes().eq([self.id])
             && !membership.is_first_layout();
-        let first = is_recovered.then_some(id.index).or(restored);
+        let first = is_recovered.then_some(id.index).or(restored).filter(|_| self.started.is_some());
         let first = first.filter(|first| self.snapshots.enabled && first.0 <= u64::MAX / 2);
-        self.skip = first.map(|first| Skip { first, started: (self.now, unix_time), is_decided: false });
-        self
+        self.skip = first.map(|first| Skip { first, is_decided: false });
     }
 
     /// Returns the term for an election that would ordinarily have the term `next`.
     pub(super) fn skip_terms(&self, next: Term) -> Term {
-        match &self.skip {
-            Some(Skip { first, started: (started, unix_time), .. }) if self.log.last().index < *first => {
-                next.max(first_term(self.log.last().term, unix_time.saturating_add(self.now.since(*started))))
+        match (&self.skip, self.started) {
+            (Some(Skip { first, .. }), Some((started, unix_time))) if self.log.last().index < *first => {
+                next.max(first_term(self.log.last().term, unix_time.saturating_add(self.now.since(started))))
             }
             _ => next,
         }

@@ -427,6 +427,9 @@ impl Protocol {
         self.effects.push(Effect::Purge { through: last });
         self.log.restart_after(&snapshot);
         self.commit_to(last.index);
+        if snapshot.is_backup_before_skip() {
+            self.prepare_skip();
+        }
     }
 
     /// Handles a snapshot that the state machine could not restore. The state machine has kept its previous

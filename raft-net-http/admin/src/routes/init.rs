@@ -1,0 +1,246 @@
+//! `POST /raft/v1/init`: creates the cluster, unless it exists.
+//!
+//! Any node asks all initial members, and checks their responses. Then one member founds the cluster, in a
+//! single step. It is always the same member, so of two concurrent requests, only one has an effect.
+
+use std::{cmp::Reverse, collections::BTreeMap, fmt::Display, time::Duration};
+
+use actix_web::{
+    rt,
+    web::{self, Bytes},
+};
+use futures_util::future::join_all;
+use raft_actor::{
+    internal::{has_begun_with, says_not_a_member},
+    membership::Membership,
+    types::NodeId,
+};
+use raft_actor_protocol::{
+    ApiError,
+    changes::{Created, Creation},
+    error::ErrorKind,
+};
+use raft_net_http::internal::{Chosen, LastSaved};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::{
+    answer::{Answer, parse},
+    rpc::{self, Question},
+    state::{
+        founding::{Candidacy, Founding},
+        shared::Shared,
+    },
+};
+
+/// How long the founder may take. It copies the whole backup.
+const FOUNDING_TIMEOUT: Duration = Duration::from_secs(3 * 3600);
+
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+
+/// A question to another node travels in a header.
+const BACKUP_BYTES_MAX: usize = 1024;
+
+const SAME_ID: &str = "the backup has this cluster's `cluster_id`, so old clients can't tell that the restore \
+                       has lost writes; restart them, or restore with a new id";
+
+pub(crate) async fn create(shared: web::Data<Shared>, body: Bytes) -> Answer<Created> {
+    let request: Creation = parse(&body)?;
+    if request.restore.as_ref().is_some_and(|backup| backup.is_empty() || backup.len() > BACKUP_BYTES_MAX) {
+        let message = format!("`restore` must have 1 to {BACKUP_BYTES_MAX} bytes");
+        return Err(ApiError::new(ErrorKind::Invalid, message).into());
+    }
+    let mut nodes = Nodes::ask(&shared, &request).await?;
+    let mut created = Created::default();
+    if !nodes.has_cluster() {
+        let (founder, members) = nodes.check(&request)?;
+        let founding = Founding { members: Some(members), backup: request.restore.clone() };
+        created.is_new = nodes.found(&shared, founder, founding).await?;
+        let has_same_id = nodes.chosen(founder)?.is_some_and(|it| it.cluster == shared.process.cluster_id);
+        created.warning = has_same_id.then(|| SAME_ID.to_owned());
+        if !created.is_new {
+            nodes = Nodes::ask(&shared, &request).await?;
+        }
+    }
+    let holder: Option<NodeId> = if created.is_new { None } else { nodes.check_origin(&request)? };
+    let mut offer = holder.map(|node| (node, Founding { members: None, backup: request.restore.clone() }));
+    let (mut last_progress, mut writable_max) = (Instant::now(), 0);
+    loop {
+        let survey = shared.survey(None).await;
+        let (groups, layout) = (&survey.health.groups, survey.layout());
+        let awaits_backup: bool = layout.is_some_and(|it| !it.awaiting_backup.is_empty());
+        let has_all = layout.is_none_or(|it| !it.members.is_empty() && groups.len() > it.members.len());
+        let writable: usize = groups.values().filter(|group| group.is_writable).count();
+        if has_all && !awaits_backup && writable == groups.len().max(1) {
+            return Ok(web::Json(created));
+        }
+        // The other members may need minutes to receive and to load the backup.
+        let is_copying: bool = created.is_new
+            && request.restore.is_some()
+            && groups.values().next().is_some_and(|main| main.leader.is_some() && !main.is_writable);
+        if let Some((node, founding)) = offer.take_if(|_| awaits_backup) {
+            nodes.found(&shared, node, founding).await?;
+            last_progress = Instant::now();
+        } else if is_copying || writable > writable_max {
+            (last_progress, writable_max) = (Instant::now(), writable.max(writable_max));
+        }
+        if last_progress.elapsed() >= shared.process.change_timeout() {
+            let kind: ErrorKind = if created.is_new { ErrorKind::Unknown } else { ErrorKind::Conflict };
+            let message = "the cluster exists, but accepts no writes; `raftctl health` says why";
+            return Err(ApiError::new(kind, message).into());
+        }
+        sleep(CHECK_EVERY).await;
+    }
+}
+
+/// The responses of the initial members and of this node.
+struct Nodes {
+    members: Membership,
+    responses: BTreeMap<NodeId, Result<Candidacy, ApiError>>,
+    own: NodeId,
+}
+
+impl Nodes {
+    async fn ask(shared: &Shared, request: &Creation) -> Result<Nodes, ApiError> {
+        let (own, limit) = (shared.process.id(), shared.process.change_timeout());
+        let late = |node: NodeId| {
+            let message = format!("node {node} did not answer within {limit:?}; its `backup_to` may hang");
+            ApiError::new(ErrorKind::Unavailable, message)
+        };
+        let candidacy = timeout(limit, shared.process.candidacy(request.restore.clone())).await;
+        let candidacy: Candidacy = candidacy.map_err(|_| late(own))??;
+        let members: Membership = match (&candidacy.members, candidacy.history) {
+            (Err(problem), None) => return Err(refuse(format!("`members` of node {own}: {problem}"))),
+            (members, _) => members.clone().unwrap_or_default(),
+        };
+        let ask = async |(node, address): (NodeId, String)| {
+            let asked = rpc::ask(shared, node, &address, Question::Candidacy(request.restore.clone()), limit);
+            (node, timeout(limit, asked).await.unwrap_or_else(|_| Err(late(node))))
+        };
+        let others = members.addresses().into_iter().filter(|(node, _)| *node != own);
+        let mut responses = BTreeMap::from_iter(join_all(others.map(ask)).await);
+        responses.insert(own, Ok(candidacy));
+        Ok(Nodes { members, responses, own })
+    }
+
+    fn candidacies(&self) -> impl Iterator<Item = (NodeId, &Candidacy)> {
+        self.responses.iter().filter_map(|(node, response)| Some((*node, response.as_ref().ok()?)))
+    }
+
+    fn has_cluster(&self) -> bool {
+        self.candidacies().any(|(_, it)| it.history.is_some())
+    }
+
+    fn chosen(&self, node: NodeId) -> Result<Option<&Chosen>, ApiError> {
+        let chosen = self.responses[&node].as_ref().map_err(ApiError::clone)?.chosen.as_ref();
+        let unreadable =
+            |error| refuse(format!("node {node} reads the backup for the cluster, but fails: {error}"));
+        chosen.map(|chosen| chosen.as_ref().map_err(unreadable)).transpose()
+    }
+
+    /// Checks that a new cluster is safe. Returns its founder, and its members with their incarnations.
+    fn check(&self, request: &Creation) -> Result<(NodeId, Membership), ApiError> {
+        let mut members: Membership = self.members.clone();
+        for node in self.members.nodes() {
+            let candidacy: &Candidacy = self.responses[&node].as_ref().map_err(|it| self.silence(it))?;
+            if !candidacy.members.as_ref().is_ok_and(|it| has_same_roles(it, &self.members)) {
+                return Err(refuse(format!(
+                    "nodes {} and {node} differ in `members`, `witnesses` or `priorities`; use the same lists on \
+                     all initial members",
+                    self.own
+                )));
+            }
+            if candidacy.has_restore_setting && request.restore.is_none() {
+                return Err(refuse(format!(
+                    "node {node} has the setting `restore`; pass that backup with --restore, or remove the setting"
+                )));
+            }
+            members = members.with_incarnation(node, candidacy.incarnation);
+        }
+        let full_members = members.nodes().filter(|node| !members.is_witness(*node));
+        let founder = full_members.min_by_key(|node| Reverse(members.priority(*node)));
+        let founder: NodeId = founder.ok_or_else(|| refuse("`members` has only witnesses"))?;
+        self.check_consent(request, self.chosen(founder)?)?;
+        Ok((founder, members))
+    }
+
+    fn silence(&self, error: &ApiError) -> ApiError {
+        match says_not_a_member(&error.message, self.own) {
+            true => {
+                refuse(format!("the cluster exists, and node {} is no member of it; ask a member", self.own))
+            }
+            false => {
+                let message = format!("all initial members must respond: {}", error.message);
+                ApiError::new(ErrorKind::Unavailable, message)
+            }
+        }
+    }
+
+    /// The consent names a backup that the next cluster soon outdates, so it is harmless in a script.
+    fn check_consent(&self, request: &Creation, chosen: Option<&Chosen>) -> Result<(), ApiError> {
+        let mut found: Vec<LastSaved> = Vec::new();
+        for (node, candidacy) in self.candidacies() {
+            found.extend(candidacy.last_saved.clone().map_err(|it| refuse(format!("node {node} {it}")))?);
+        }
+        let Some(last) = found.into_iter().reduce(LastSaved::or_later) else { return Ok(()) };
+        let named: Option<&str> = request.despite.as_deref().and_then(|it| it.rsplit('/').next());
+        if named == Some(&last.name) || chosen.is_some_and(|chosen| last.is_covered_by(chosen)) {
+            return Ok(());
+        }
+        let name: &str = &last.name;
+        Err(refuse(match chosen {
+            None => format!(
+                "`backup_to` has backups of an earlier cluster, so check that the nodes use the right data \
+                 directories; to continue from the last-saved backup, pass --restore {name}; to begin without \
+                 its data, pass --despite {name}"
+            ),
+            Some(_) => format!(
+                "`backup_to` may have a later state than this backup; the last-saved backup is {name}; to \
+                 restore the chosen one anyway, also pass --despite {name}"
+            ),
+        }))
+    }
+
+    /// Checks that the existing cluster has begun with the requested backup. Returns a node that can read it.
+    fn check_origin(&self, request: &Creation) -> Result<Option<NodeId>, ApiError> {
+        if request.restore.is_none() {
+            return Ok(None);
+        }
+        let reads = |(_, it): &(NodeId, &Candidacy)| matches!(it.chosen, Some(Ok(_)));
+        let holder: NodeId = self.candidacies().find(reads).map_or(self.own, |(node, _)| node);
+        let genesis = self.candidacies().filter_map(|(_, it)| it.history).max().map(|(_, genesis)| genesis);
+        match genesis.zip(self.chosen(holder)?) {
+            Some((genesis, chosen)) if has_begun_with(genesis, &chosen.snapshot) => Ok(Some(holder)),
+            _ => Err(refuse(
+                "the cluster exists, and has not begun with this backup; to replace its data, stop all nodes, \
+                 empty their data directories, start them, and repeat this command",
+            )),
+        }
+    }
+
+    async fn found(
+        &self,
+        shared: &web::Data<Shared>,
+        node: NodeId,
+        founding: Founding,
+    ) -> Result<bool, ApiError> {
+        if node != self.own {
+            let address: String = self.members.addresses().remove(&node).unwrap_or_default();
+            return rpc::ask(shared, node, &address, Question::Found(founding.into()), FOUNDING_TIMEOUT)
+                .await;
+        }
+        // The work must not end with the connection of the operator.
+        let process = shared.process.clone();
+        let task = rt::spawn(async move { process.found(founding).await });
+        task.await.unwrap_or_else(|error| Err(ApiError::new(ErrorKind::Unknown, error.to_string())))
+    }
+}
+
+/// The addresses may differ, because each node can have its own route to another one.
+fn has_same_roles(one: &Membership, other: &Membership) -> bool {
+    let roles = |it: &Membership| (it.voters(), it.witnesses(), it.priorities());
+    roles(one) == roles(other)
+}
+
+fn refuse(message: impl Display) -> ApiError {
+    ApiError::new(ErrorKind::Conflict, message.to_string())
+}

@@ -1,0 +1,128 @@
+//! What the settings and the backups say about the creation of a cluster.
+//!
+//! These types are public only for the admin route of `raftctl init`. Methods that read backups block.
+
+#![allow(missing_docs, reason = "these types are no part of the stable API")]
+
+use std::{
+    io::{self, ErrorKind},
+    path::{Path, PathBuf},
+    time::SystemTime,
+};
+
+use raft_actor::{
+    backup::BackupReader,
+    entry::SnapshotMeta,
+    membership::Membership,
+    types::{ClusterId, LogIndex},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    destination::Destination,
+    fetch::{as_url, copy_of, download, on_thread, read_header},
+    lineage::Lineage,
+    location::Location,
+    name::Name,
+};
+
+/// The settings of a node that matter for a new cluster.
+#[derive(Clone, Debug)]
+pub struct InitSettings {
+    /// The initial members, or why the settings have none.
+    pub members: Result<Membership, String>,
+    pub restore: Option<PathBuf>,
+    pub(crate) backup_to: Option<String>,
+    pub(crate) data: PathBuf,
+}
+
+/// The backup that an operator wants to restore.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Chosen {
+    pub cluster: ClusterId,
+    pub snapshot: SnapshotMeta,
+    is_sharded: bool,
+}
+
+/// The scheduled backup that any cluster has saved last.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct LastSaved {
+    pub name: String,
+    /// The destination dates the file, because the date in its name may come from a wrong clock.
+    saved: SystemTime,
+    /// `None` if the file is damaged or unreadable.
+    snapshot: Option<SnapshotMeta>,
+    /// The highest index of any backup with the same cluster id. A copy of the files changes their order.
+    index_max: LogIndex,
+}
+
+impl InitSettings {
+    /// A bare name of a scheduled backup refers to `backup_to`.
+    fn locate(&self, backup: &str) -> Result<PathBuf, String> {
+        Ok(match self.backup_to.as_ref().filter(|_| Name::parse(backup).is_some()) {
+            Some(place) => Path::new(&Location::parse(place)?.to_string()).join(backup),
+            None => backup.into(),
+        })
+    }
+
+    pub fn read(&self, backup: &str) -> Result<Chosen, String> {
+        let (header, shards) = read_header(&self.locate(backup)?)?;
+        Ok(Chosen { cluster: header.cluster_id, snapshot: header.snapshot, is_sharded: shards.is_some() })
+    }
+
+    /// Returns a local file with the backup, and whether it is a download, which the caller must delete.
+    pub fn fetch(&self, backup: &str) -> Result<(PathBuf, bool), String> {
+        let backup: PathBuf = self.locate(backup)?;
+        match as_url(&backup) {
+            Some(url) => download(url, &self.data).map(|()| (copy_of(url, &self.data), true)),
+            None => Ok((backup, false)),
+        }
+    }
+
+    pub fn last_saved(&self) -> Result<Option<LastSaved>, String> {
+        let Some(place) = &self.backup_to else { return Ok(None) };
+        let location: Location = Location::parse(place)?;
+        on_thread(|| last_saved(&*location.open("")?))
+            .map_err(|error| format!("cannot look for earlier backups in {location}: {error}"))
+    }
+}
+
+fn last_saved(destination: &dyn Destination) -> io::Result<Option<LastSaved>> {
+    let mut names: Vec<(SystemTime, u64, Name)> = Vec::new();
+    for name in destination.list()?.iter().filter_map(|file| Name::parse(file)) {
+        match destination.metadata(&name.to_string()) {
+            // Another cluster may be deleting its old backups.
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            metadata => names.push((metadata?.1, name.seconds, name)),
+        }
+    }
+    Ok(names.iter().max().map(|&(saved, _, last)| {
+        let reader = destination.open(&last.to_string()).and_then(BackupReader::new);
+        let indexes = names.iter().filter(|it| it.2.cluster == last.cluster).map(|it| it.2.index);
+        LastSaved {
+            name: last.to_string(),
+            saved,
+            snapshot: reader.ok().map(|it| it.header().snapshot.clone()),
+            index_max: indexes.fold(last.index, LogIndex::max),
+        }
+    }))
+}
+
+impl LastSaved {
+    /// Combines the results of two nodes, which may save to different directories.
+    pub fn or_later(self, other: LastSaved) -> LastSaved {
+        let index_max: LogIndex = self.index_max.max(other.index_max);
+        let is_later: bool = (other.saved, &other.name) > (self.saved, &self.name);
+        LastSaved { index_max, ..if is_later { other } else { self } }
+    }
+
+    /// Returns whether `chosen` provably contains all that the backups do. The index of a sharded backup is
+    /// that of its map, so it says nothing about the data.
+    pub fn is_covered_by(&self, chosen: &Chosen) -> bool {
+        self.snapshot.as_ref().is_some_and(|last| {
+            Lineage::of(&chosen.snapshot.membership).admit(&Lineage::of(&last.membership))
+                && self.index_max <= chosen.snapshot.last.index
+                && (!chosen.is_sharded || last.id == chosen.snapshot.id)
+        })
+    }
+}
