@@ -1,6 +1,6 @@
 # Three nodes on one machine, to try the example application.
-# The first start: RAFT_JOIN=false docker compose up
-# Later starts:    docker compose up
+# After the first `docker compose up`, create the cluster by hand: docker compose exec node1 raftctl init
+# Add no service for that command. If the volumes change, it would create an empty cluster.
 #
 # The nodes have the setup of node.toml, except for TLS. Only programs on this machine can reach them.
 
@@ -14,8 +14,9 @@ x-node: &node
 x-settings: &settings
   RAFT_MEMBERS: 1=node1:7001,2=node2:7001,3=node3:7001
   RAFT_INSECURE: "true"
-  RAFT_JOIN: ${RAFT_JOIN:-true}
+  RAFT_JOIN: auto
   RAFT_SELF_REPAIR: "true"
+  RAFT_VOTERS_RETURN: "true"
   RAFT_VOTERS: "3"
   RAFT_HTTP_WORKERS: auto
   RAFT_IDEMPOTENCY_KEY_LIFETIME: 1h

@@ -1,5 +1,6 @@
 # Three to five nodes of the example application. Clients use https://store:7001.
-# For the first start of a cluster, set RAFT_JOIN to "false".
+# Create the cluster by hand, with `raftctl init`. Add no job for that command. If the volumes change, it would
+# create an empty cluster.
 
 # The names of the pods, such as raft-1.raft. The nodes need them before they are ready.
 apiVersion: v1
@@ -47,7 +48,7 @@ spec:
   # Node ids begin at 1.
   ordinals:
     start: 1
-  # A node becomes ready only after a second one has started.
+  # No pod is ready before `raftctl init`, which needs all three. Later, a node is ready only with a quorum.
   podManagementPolicy: Parallel
   # With `Parallel`, a rolling update can delete a pod while another one is down. It also ignores the disruption
   # budget. So delete each pod yourself, after `raftctl health` has succeeded.
@@ -103,10 +104,12 @@ spec:
               value: "3"
             - name: RAFT_IDEMPOTENCY_KEY_LIFETIME
               value: 1h
-            # An empty pod never forms a cluster. Set this to "false" only to create or restore one.
+            # A program with `Defaults::V2` needs none of the next three variables.
             - name: RAFT_JOIN
-              value: "true"
+              value: auto
             - name: RAFT_SELF_REPAIR
+              value: "true"
+            - name: RAFT_VOTERS_RETURN
               value: "true"
             - name: RAFT_HTTP_WORKERS
               value: auto
@@ -127,7 +130,7 @@ spec:
               containerPort: 7001
             - name: peers
               containerPort: 8001
-          # The port opens only after the node has recovered or restored its state. This allows a day for that.
+          # The port opens only after the node has recovered its state. This allows a day for that.
           startupProbe:
             httpGet: { path: /livez, port: clients, scheme: HTTPS }
             timeoutSeconds: 2

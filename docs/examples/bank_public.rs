@@ -10,7 +10,7 @@ use state_machine::{Bank, Command};
 use std::{collections::HashSet, process::ExitCode};
 
 use raft_service::actix_web::{HttpRequest, HttpResponse, http::Method, middleware::DefaultHeaders};
-use raft_service::{Definition, Error, ErrorKind, IdempotencyKey, Service, tokio, web};
+use raft_service::{Defaults, Definition, Error, ErrorKind, IdempotencyKey, Service, tokio, web};
 
 const OWN: [Definition; 2] = [
     Definition::new("site", "https://app.example.com", "The origin whose pages may use the API."),
@@ -24,12 +24,13 @@ struct Own {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let (builder, own) = Service::builder(Bank::default()).read_settings(&OWN, |values| Own {
+    let builder = Service::builder(Bank::default()).defaults(Defaults::V2);
+    let (builder, own) = builder.read_settings(&OWN, |values| Own {
         site: values.text("site"),
         api_keys: values.list("api_keys").into_iter().collect(),
     });
     let own = web::Data::new(own);
-    let raft = builder.start_or_exit().await.with_public_routes("/api").with_client_api(|_| {});
+    let raft = builder.start_or_exit().await.with_public_routes("/api");
     raft.serve(move |app| {
         let cors = DefaultHeaders::new()
             .add(("access-control-allow-origin", own.site.as_str()))

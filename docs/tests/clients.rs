@@ -23,7 +23,9 @@ use crate::{
     session::{check_session, session_of},
 };
 
-static BANK: LazyLock<[&str; 1]> = LazyLock::new(|| [program("bank")]);
+/// The harness runs no `raftctl init`, so the nodes create their cluster themselves.
+static BANK: LazyLock<[&str; 4]> =
+    LazyLock::new(|| ["env", "RAFT_JOIN=false", "RAFT_CLIENT_ROUTES=true", program("bank")]);
 
 async fn use_client(addresses: &[String]) -> Result<(u64, u64), Box<dyn Error>> {
     // ANCHOR: client

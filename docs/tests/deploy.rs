@@ -41,11 +41,27 @@ fn deviations<'a>(variables: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<St
 
 #[test]
 fn the_template_and_the_tutorial_have_the_production_setup() {
-    let production = setup_in(PRODUCTION);
-    let values = ["join", "self_repair", "voters", "certs", "backup_to"].map(|name| &production[name]);
-    assert_eq!(values, ["true", "true", "3", "local", "local"]);
-    assert_eq!(read("example-app/template/node.toml"), read(PRODUCTION));
-    assert_eq!(setup_in("docs/tutorial/7/machine1/node.toml"), production);
+    let mut production = setup_in(PRODUCTION);
+    assert_eq!(["voters", "certs", "backup_to"].map(|name| &production[name]), ["3", "local", "local"]);
+    // These programs have the recommended defaults, which the example application lacks.
+    for (name, value) in [("join", "auto"), ("self_repair", "true"), ("voters_return", "true")] {
+        assert_eq!(production.remove(name).as_deref(), Some(value), "{name}");
+    }
+    assert!(read(PRODUCTION).starts_with(&read("example-app/template/node.toml")));
+    for file in ["example-app/template/node.toml", "docs/tutorial/7/machine1/node.toml"] {
+        assert_eq!(setup_in(file), production, "{file}");
+    }
+}
+
+/// After a change of the data path, all nodes look new, so the command would create an empty cluster.
+#[test]
+fn no_deployment_file_runs_init() {
+    for file in ["Dockerfile", "compose.yaml", "kubernetes.yaml", "raft.service"] {
+        let text = read(&format!("docs/deploy/{file}"));
+        let lines = text.lines().filter(|line| !line.trim().starts_with('#'));
+        let mut words = lines.flat_map(|line| line.split(|it: char| !it.is_alphanumeric()));
+        assert!(words.all(|word| word != "init"), "{file}");
+    }
 }
 
 /// Users copy this manifest, but this workspace builds the template without it.
@@ -79,7 +95,7 @@ fn the_pods_have_the_production_setup() {
 /// The file is a trial on one machine, so it has no TLS, and one port per node.
 #[test]
 fn the_compose_file_has_the_production_setup_without_tls() {
-    let file = read("docs/deploy/compose.yaml").replace("${RAFT_JOIN:-true}", "true");
+    let file = read("docs/deploy/compose.yaml");
     let variables = file.lines().filter_map(|line| line.trim().strip_prefix("RAFT_")?.split_once(": "));
     assert_eq!(deviations(variables), ["certs", "client_addresses", "peer_address"]);
 }

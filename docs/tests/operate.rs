@@ -6,14 +6,18 @@ use raft_harness::any_program::{Cluster, operate};
 
 use crate::programs::program;
 
+/// The harness runs no `raftctl init`, so the first nodes of a program with the recommended defaults must
+/// create their cluster themselves.
+const SELF_CREATING: &str = r#"RAFT_JOIN=${RAFT_JOIN:-false} exec "$0""#;
+
 #[test]
 fn the_bank_can_be_operated() {
-    operate(&[program("bank")], false);
+    operate(&["sh", "-c", SELF_CREATING, program("bank")], false);
 }
 
 #[test]
 fn the_bank_can_be_operated_with_axum_and_tls() {
-    operate(&[program("bank-axum")], true);
+    operate(&["sh", "-c", SELF_CREATING, program("bank-axum")], true);
 }
 
 #[test]
@@ -23,7 +27,7 @@ fn the_bank_can_be_operated_with_other_parts() {
 
 #[test]
 fn the_store_can_be_operated() {
-    operate(&[program("store")], false);
+    operate(&["sh", "-c", SELF_CREATING, program("store")], false);
 }
 
 #[test]
@@ -46,7 +50,8 @@ fn a_program_prints_the_version_of_the_framework() {
 fn a_service_can_be_a_witness() {
     let script = r#"[ "$RAFT_NODE_ID" = 3 ] && export RAFT_WITNESS=true; exec "$0""#;
     let command = ["sh", "-c", script, program("counter")];
-    let mut cluster = Cluster::start_with(&command, false, &[("RAFT_WITNESSES", "3")]);
+    let variables = [("RAFT_WITNESSES", "3"), ("RAFT_JOIN", "false"), ("RAFT_CLIENT_ROUTES", "true")];
+    let mut cluster = Cluster::start_with(&command, false, &variables);
     assert_eq!(cluster.done(1, &["write", "42"]), "42\n");
     let status = cluster.done(3, &["status"]);
     assert!(status.contains("witness"), "{status}");

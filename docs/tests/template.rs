@@ -85,9 +85,8 @@ fn no_client_bypasses_the_checks_or_names_another_user() {
     }
     assert_eq!(query(&nodes, ADA, SEAT), r#"200 {"type":"yours","ticket":null}"#);
     let cluster: Value = serde_json::from_str(&call(&nodes, "GET /raft/v1/cluster", "", "")[4..]).unwrap();
-    // Every program has `join_is_off` at the start that creates its cluster.
     let problems = cluster["health"]["problems"].as_array().unwrap();
-    assert!(problems.iter().all(|problem| problem["name"] == "join_is_off"), "{problems:?}");
+    assert!(problems.is_empty(), "{problems:?}");
     assert!(!nodes.log(1).contains("notice"), "{}", nodes.log(1));
 }
 

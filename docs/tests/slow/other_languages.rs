@@ -33,9 +33,15 @@ fn await_health(nodes: &Processes) {
     raftctl(&nodes.addresses().join(","), &["health", "--wait", "1m"]).unwrap();
 }
 
+/// `options` are those of `raftctl`. On a busy machine, the nodes can start later than one call waits.
+fn create_cluster(nodes: &Processes, options: &[&str]) {
+    wait_for(TIMEOUT, "the cluster", || raftctl(&nodes.address(1), &[options, &["init"]].concat()).ok());
+}
+
 fn cluster() -> Processes {
     let mut nodes = Processes::new(3);
     nodes.nodes().for_each(|node| start(&mut nodes, node));
+    create_cluster(&nodes, &[]);
     await_health(&nodes);
     nodes
 }

@@ -24,6 +24,7 @@ fn the_program_of_the_readme_has_30_lines_with_snapshots_and_the_dashboard() {
     // `raftctl dev` takes snapshots, too, so their number varies.
     let more = "$ raftctl snapshot >taken && ls data/node1/snapshots | grep -om1 snap\nsnap\n\
                 $ curl -s localhost:7003/raft/ | grep -c '<html'\n1\n\
+                $ curl -s -o refusal -w '%{http_code}\\n' --json 1 localhost:7001/raft/v1/write\n403\n\
                 $ grep -o 'node 2 is ready' data/node2/log.txt\nnode 2 is ready\n";
     check_session(&counter, &(session_of(&read("README.md")) + more));
 }
@@ -35,6 +36,8 @@ fn the_program_of_the_readme_runs_with_tls() {
 $ export RAFT_CLUSTER_ID=1 RAFT_MEMBERS=1=127.0.0.1:7001,2=127.0.0.1:7002,3=127.0.0.1:7003
 $ own() { printf '%s\n' "node_id=$n" "address='127.0.0.1:700$n'" "data='node$n'" "certs='certs/node-$n'"; }
 $ for n in 1 2 3; do own >node$n.toml; cargo run -- --config node$n.toml >started; done
+$ raftctl --certs certs/operator init
+created the cluster
 $ raftctl --certs certs/operator health --wait 1m
 Node [..] leads. The cluster can lose one node.
 $ add() { (cd certs/client; curl -sS --cacert ca.pem --cert cert.pem --key key.pem -X POST "$1"); }
@@ -102,7 +105,9 @@ $ hosts() { sed "s/id = 1/id = $n/; s/=10[.]/=127./g; s/0[.]0[.]0[.]0/127.0.0.$n
 $ for n in 1 2 3; do paths <"$DOCS/../example-app/template/node.toml" | hosts >node$n.toml; done
 $ printf '%s\n' 'api_users = ["ada=ada-token"]' 'webhook = "stderr"' | tee -a node?.toml >added
 $ mkdir -p backups/raft
-$ for n in 1 2 3; do cargo run -- --config node$n.toml --join=false >started; done
+$ for n in 1 2 3; do cargo run -- --config node$n.toml >started; done
+$ raftctl --certs certs/operator init
+created the cluster
 $ raftctl --certs certs/operator health --wait 1m
 Node [..] leads. The cluster can lose one node.
 [..]

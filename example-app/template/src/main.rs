@@ -8,7 +8,7 @@ mod webhook;
 
 use std::process::ExitCode;
 
-use raft_service::{Service, tokio};
+use raft_service::{Defaults, Service, tokio};
 
 use crate::{login::Login, machine::State, webhook::Webhook};
 
@@ -20,8 +20,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 async fn main() -> ExitCode {
     let own = [Login::SETTINGS, Webhook::SETTINGS].concat();
     let (builder, (login, webhook)) = Service::builder(State::default())
-        // A lost disk and a damaged file heal without an operator.
-        .default_setting("self_repair", "true")
+        .defaults(Defaults::V2)
         .default_setting("http_workers", "auto")
         .read_settings(&own, |values| (Login::read(values), Webhook::read(values)));
     let raft = builder.start_or_exit().await;

@@ -16,7 +16,7 @@ use raft_harness::{
     wait_until,
 };
 
-use super::{TIMEOUT, await_health, run};
+use super::{TIMEOUT, await_health, create_cluster, run};
 
 const GUIDE: &str = include_str!("../../../src/guides/languages.md");
 
@@ -39,6 +39,7 @@ fn start(nodes: &mut Processes) {
 fn cluster_without_tls() -> Processes {
     let mut nodes = Processes::new(3);
     start(&mut nodes);
+    create_cluster(&nodes, &[]);
     await_health(&nodes);
     run(&nodes, "openapi-python-client generate --fail-on-warning --url $NODE/raft/v1/openapi.json");
     nodes
@@ -79,7 +80,9 @@ fn the_recipe_works_with_tls_and_names_a_missing_ca_and_a_wrong_token() {
     let new = ["raftctl", "certs", "new", "--cluster=1", &certs].into_iter().chain(names);
     raftctl::commands::run(new.map(Into::into), &mut Vec::new()).unwrap();
     start(&mut nodes);
-    raftctl(&address, &["--certs", &format!("{certs}/operator"), "health", "--wait", "1m"]).unwrap();
+    let operator = format!("{certs}/operator");
+    create_cluster(&nodes, &["--certs", &operator]);
+    raftctl(&address, &["--certs", &operator, "health", "--wait", "1m"]).unwrap();
     let download = block("--cacert");
     assert!(download.contains("10.0.0.1:7001"), "the test replaces this address");
     run(&nodes, &download.replace("10.0.0.1:7001", &address));

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use raft_service::{ClusterTime, Position, Service, StateMachine, tokio};
+use raft_service::{ClusterTime, Defaults, Position, Service, StateMachine, tokio};
 use serde::{Deserialize, Serialize};
 
 /// The requests of clients.
@@ -75,5 +75,6 @@ impl StateMachine for Queue {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    Service::start(Queue::default()).await.serve(|_| {}).await
+    let raft = Service::builder(Queue::default()).defaults(Defaults::V2).start_or_exit().await;
+    raft.with_client_routes().serve(|_| {}).await
 }
