@@ -1,13 +1,14 @@
-"""Follows "Run it in containers" in the book, and then operates the cluster."""
+"""Follows "Run it in containers" in the book, and then operates the cluster with the unchanged file."""
 
 import book
 from client import Client
 from docker_engine import start_docker
-from shell import expect, expect_output, run, wait_for
+from shell import expect_output, expect_refusal, run, wait_for
 from stages import run_stages
 
 COMPOSE = "docker compose -f docs/deploy/compose.yaml"
 HEALTH = "raftctl health --all-members"
+INIT = f"{COMPOSE} exec -T node1 raftctl init"
 
 client = Client("127.0.0.1:7001")
 
@@ -20,10 +21,20 @@ def docker_starts() -> None:
     start_docker()
 
 
-def build_and_first_start() -> None:
-    up, _verify = book.commands("Run it in containers")
-    run(f"{up} --detach")
+def start_empty_nodes() -> None:
+    up, _init, _verify = book.commands("Run it in containers")
+    run(up)
+    for node in [1, 2, 3]:
+        wait_for(f"{COMPOSE} logs node{node} | grep 'raftctl init'")
+        wait_for(f"curl --fail --silent --show-error 127.0.0.1:700{node}/livez")
+    expect_refusal(HEALTH, "raftctl init")
+
+
+def creation() -> None:
+    _up, init, _verify = book.commands("Run it in containers")
+    expect_output(init, "created the cluster")
     wait_for(HEALTH)
+    expect_output(init, "the cluster already exists")
 
 
 def published_ports() -> None:
@@ -39,11 +50,11 @@ def clean_stop_as_process_1() -> None:
 
 
 def verify_a_stopped_node() -> None:
-    _up, verify = book.commands("Run it in containers")
+    _up, _init, verify = book.commands("Run it in containers")
     run(verify)
 
 
-def a_lost_volume_heals() -> None:
+def a_new_container_with_a_new_volume_heals() -> None:
     with client.writing():
         run(f"{COMPOSE} rm --force node2; docker volume rm deploy_node2")
         run(f"{COMPOSE} up --detach --no-deps node2")
@@ -68,8 +79,6 @@ def later_start_with_swapped_addresses() -> None:
     for node in [3, 1, 2]:
         run(f"{COMPOSE} up --detach --no-deps node{node}")
     wait_for(HEALTH)
-    report = run(HEALTH)
-    expect("join" not in report, f"a later start must turn `join` on:\n{report}")
     client.expect_all_writes()
 
 
@@ -79,19 +88,33 @@ def scheduled_backup() -> None:
         wait_for(f"{COMPOSE} exec -T node{node} sh -ec '{verify}'")
 
 
+def restore_after_the_loss_of_all_volumes() -> None:
+    run(f"{COMPOSE} exec -T node1 raftctl backup save /backups/manual.backup")
+    run(f"{COMPOSE} down; docker volume rm deploy_node1 deploy_node2 deploy_node3")
+    start_empty_nodes()
+    expect_refusal(INIT, "backups of an earlier cluster")
+    run(f"{INIT} --restore /backups/manual.backup")
+    wait_for(HEALTH)
+    run(f"{COMPOSE} restart")
+    wait_for(HEALTH)
+    client.expect_all_writes()
+
+
 if __name__ == "__main__":
     run_stages(
         [
             docker_starts,
-            build_and_first_start,
+            start_empty_nodes,
+            creation,
             published_ports,
             clean_stop_as_process_1,
             verify_a_stopped_node,
-            a_lost_volume_heals,
+            a_new_container_with_a_new_volume_heals,
             restart_after_a_crash,
             the_volumes_outlast_the_containers,
             later_start_with_swapped_addresses,
             scheduled_backup,
+            restore_after_the_loss_of_all_volumes,
         ],
         diagnosis=f"{COMPOSE} ps --all; {COMPOSE} logs --tail 20",
     )
