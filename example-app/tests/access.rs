@@ -16,6 +16,7 @@ enum Role {
 /// Returns the role that a route needs.
 fn needed(route: &str) -> Role {
     let controls = [
+        "/raft/v1/init",
         "/raft/v1/members",
         "/raft/v1/leader",
         "/raft/v1/size",

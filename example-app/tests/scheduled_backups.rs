@@ -254,16 +254,16 @@ fn only_the_thread_of_the_schedule_touches_the_destination() {
 }
 
 #[test]
-fn only_the_writer_of_a_backup_deletes_those_of_other_nodes() {
+fn a_backup_stays_until_it_has_expired_for_every_member() {
     in_directory(|place| {
-        let mut cluster = place.cluster("serve", 2, &["--backup-interval=4s"]);
-        cluster.start(1);
-        cluster.flags.push("--backup-keep=1".to_owned());
+        let mut cluster = place.cluster("serve", 2, &["--backup-keep=4"]);
         cluster.start(2);
-        // Node 2 has its turn a second later, so it saves a backup only on a very busy machine.
-        wait_until(TIMEOUT, "four backups", || cluster.log(1).matches(SAVED).count() >= 4);
-        let log = cluster.log(2);
-        assert!(!log.split(SAVED).next().unwrap().contains("deleted a backup"), "{log}");
+        // Node 1 has the first turn, so it saves most backups.
+        *cluster.flags.last_mut().unwrap() = "--backup-keep=1".to_owned();
+        cluster.start(1);
+        wait_until(TIMEOUT, "a deletion", || cluster.log(1).contains("deleted a backup"));
+        cluster.nodes().for_each(|node| cluster.kill(node));
+        assert!(place.names("cluster1").len() >= 4, "{:?}", place.names("cluster1"));
     });
 }
 

@@ -10,6 +10,7 @@ mod cluster_command;
 mod compaction;
 mod first_release;
 mod health;
+mod init;
 mod long;
 mod lost_disk;
 mod member_changes;

@@ -90,8 +90,8 @@ pub struct Config {
     /// Let the routes of `raft-net-http` accept requests with several writes or queries. Turn it off if a
     /// proxy or middleware checks, limits or logs each call. Default: true.
     pub client_batches: bool,
-    /// Whether a `Service` serves the routes for writes, sessions and queries that its program has not opened.
-    /// The node itself ignores this. Default: None, which means that it does.
+    /// With `Some(false)`, a `Service` closes the routes for writes, sessions and queries that its program
+    /// has not opened. The node itself ignores this. Default: None.
     pub client_routes: Option<bool>,
     /// Let the servers of `raft-net-http` tell systemd when the node has started. Turn it off if the program
     /// does that itself. Default: true.

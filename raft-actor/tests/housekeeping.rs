@@ -23,7 +23,7 @@ use raft_actor::{
 };
 use raft_actor_testkit::{
     Chance, Cluster, FaultKind, Faults, MemoryLog, Operation, SimRuntime, Simulation, Workload, seeds,
-    simulation::coverage,
+    simulation::coverage, simulator::take_time,
 };
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +33,8 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// How long the work on a large state takes, in virtual time.
 pub(crate) const PAUSE: Duration = Duration::from_secs(3);
+
+const SLOW_COMMAND: usize = 7;
 
 #[derive(Default, Serialize, Deserialize)]
 struct Tally {
@@ -49,6 +51,9 @@ impl StateMachine for Tally {
     type Output = u64;
 
     fn apply(&mut self, _: Position, bytes: usize) -> u64 {
+        if bytes == SLOW_COMMAND {
+            take_time(SECOND / 50);
+        }
         self.ballast += &"x".repeat(bytes);
         self.count += 1;
         self.count
@@ -209,6 +214,28 @@ fn a_write_that_lacks_its_quorum_at_the_start_of_a_turn_still_gets_its_result() 
         (1..4).for_each(|it| test.cluster.network().slow(test.follower(it), test.first_leader, SECOND / 15));
         let snapshot = test.cluster.node(test.first_leader).snapshot();
         test.under_load(SECOND / 100, snapshot).await.unwrap();
+    });
+}
+
+#[test]
+fn a_leader_with_a_queue_of_slow_commands_hands_over_for_its_turn() {
+    simulate(0, async |simulator| {
+        let test = Test::start(simulator, 3, |config| config.skip_panics = Some(true)).await;
+        let (leader, is_done) = (test.cluster.node(test.first_leader), Cell::new(false));
+        let writers = (0..100).map(async |_| {
+            while !is_done.get() {
+                leader.write(SLOW_COMMAND).await.unwrap();
+            }
+        });
+        let snapshot = async {
+            test.cluster.sleep(SECOND * 3).await;
+            let began = test.simulator.now();
+            leader.snapshot().await.unwrap();
+            is_done.set(true);
+            test.simulator.now().since(began)
+        };
+        let took = join(snapshot, join_all(writers)).await.0;
+        assert!(took < PAUSE * 4 && test.transfers().await > 0, "{took:?} of virtual time");
     });
 }
 

@@ -125,6 +125,7 @@ fn earlier_releases_skip_the_record_of_removed_nodes() {
 fn earlier_releases_skip_the_record_of_the_plan() {
     check_stored_plan(r#"{"size":3,"stand_ins":{"4":1},"successors":{"4":1}}"#);
     check_stored_plan(r#"{"size":3,"stand_ins":{},"successors":{},"lent_data":{"4":1}}"#);
+    check_stored_plan(r#"{"size":3,"stand_ins":{"4":1},"successors":{},"overdue":[4]}"#);
 }
 
 fn check_stored_plan(plan: &str) {

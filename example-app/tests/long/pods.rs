@@ -89,11 +89,10 @@ fn one_template_scales_from_three_pods_to_five_and_back() {
     let nodes = (1..=5).map(|node| format!("--node={node}=127.0.0.1"));
     let new = ["raftctl", "certs", "new", "--cluster=1", &pods.path("certs")].map(str::to_owned);
     raftctl::commands::run(new.into_iter().chain(nodes).map(Into::into), &mut Vec::new()).unwrap();
-    pods.edits.insert("RAFT_JOIN", "false");
     (1..=3).for_each(|pod| pods.start(pod));
+    pods.run("init");
     pods.await_voters(3);
 
-    pods.edits.clear();
     (4..=5).for_each(|pod| pods.start(pod));
     pods.run("resize 5");
     pods.await_voters(5);

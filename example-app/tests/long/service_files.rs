@@ -14,7 +14,7 @@ fn await_health(nodes: &Processes) {
     wait_until(TIMEOUT, "health", || raftctl(&nodes.address(1), &["health"]).is_ok());
 }
 
-fn start_container(nodes: &mut Processes, node: usize, join: &str) {
+fn start_container(nodes: &mut Processes, node: usize) {
     let lines =
         COMPOSE.lines().skip_while(|it| !it.starts_with("x-settings")).take_while(|it| !it.is_empty());
     let mut command = Command::new(PROGRAM);
@@ -22,7 +22,6 @@ fn start_container(nodes: &mut Processes, node: usize, join: &str) {
         lines.filter_map(|it| it.trim().split_once(": ")).filter(|it| it.0.starts_with("RAFT_"))
     {
         let value = value.trim_matches('"').replace("/backups", nodes.path("backups").to_str().unwrap());
-        let value = value.replace("${RAFT_JOIN:-true}", join);
         command.env(
             name,
             (1..=3).fold(value, |it, id| it.replace(&format!("node{id}:7001"), &nodes.address(id))),
@@ -39,14 +38,15 @@ fn start_container(nodes: &mut Processes, node: usize, join: &str) {
 fn the_nodes_of_the_compose_file_save_a_backup_and_heal_a_lost_volume() {
     let mut nodes = Processes::new(3);
     fs::create_dir(nodes.path("backups")).unwrap();
-    (1..=3).for_each(|node| start_container(&mut nodes, node, "false"));
+    (1..=3).for_each(|node| start_container(&mut nodes, node));
+    wait_until(TIMEOUT, "init", || raftctl(&nodes.address(1), &["init"]).is_ok());
     await_health(&nodes);
     wait_until(TIMEOUT, "a backup", || {
         (1..=3).any(|node| nodes.log(node).contains("saved and verified a backup"))
     });
     assert_eq!(nodes.signal(3, "TERM").code(), Some(0));
     fs::remove_dir_all(nodes.data(3)).unwrap();
-    start_container(&mut nodes, 3, "true");
+    start_container(&mut nodes, 3);
     await_health(&nodes);
 }
 

@@ -88,6 +88,8 @@ struct Upgrade {
     /// For each Raft group that runs on all nodes, the option of `raftctl` that selects it.
     groups: &'static [&'static str],
     next_group: u32,
+    /// Whether the counter starts with its recommended defaults.
+    has_call: bool,
     session: String,
     /// The revision that each write of the session has returned, or the value of the counter.
     revisions: Vec<Value>,
@@ -118,6 +120,7 @@ impl Upgrade {
             shard: is_sharded.then(|| shard_of(KEY.as_bytes(), SHARDS).0),
             groups: if is_sharded { &[" --group 0", " --group 1", " --group 2"] } else { &[""] },
             next_group: 3,
+            has_call: false,
             session: String::new(),
             revisions: Vec::new(),
         };
@@ -167,6 +170,19 @@ impl Upgrade {
         [2, 3].into_iter().for_each(|node| self.restart(node, "TERM", Release::New));
         self.write_with_leader(2);
         self.check_session();
+    }
+
+    /// Adds the recommended defaults in a second rolling restart. The cluster then replaces a lost disk.
+    fn change_over(&mut self) {
+        self.has_call = true;
+        for node in self.cluster.nodes() {
+            self.restart(node, "TERM", Release::New);
+            self.write_through_each_node();
+        }
+        assert_eq!(repeat(&self.cluster, "init"), "the cluster already exists\n");
+        lose_disk(&mut self.cluster, 1);
+        await_health(&self.cluster);
+        self.write_with_leader(1);
     }
 
     fn check_session(&self) {
@@ -260,6 +276,12 @@ impl Upgrade {
         println!("node {node} starts: {release:?}");
         self.cluster.program = self.application.program(release);
         self.releases[node - 1] = release;
+        // An upgrade comes before the recommended defaults, so these variables undo the program's call.
+        let old_defaults =
+            ["RAFT_JOIN", "RAFT_SELF_REPAIR", "RAFT_VOTERS_RETURN"].map(|it| (it, "false".into()));
+        let lacks_call =
+            self.application == Application::Counter && release == Release::New && !self.has_call;
+        self.cluster.variables.insert(node, if lacks_call { old_defaults.into() } else { Vec::new() });
         self.cluster.start(node);
         self.wait_until_healthy();
     }
@@ -409,7 +431,10 @@ fn upgrade_the_service(old: Release) {
     let client =
         system.block_on(raft_service::connect::<Counter>(addresses(&upgrade.cluster), config)).unwrap();
     let mut sums: Vec<u64> = thread::scope(|scope| {
-        let operator = scope.spawn(|| upgrade.run());
+        let operator = scope.spawn(|| {
+            upgrade.run();
+            upgrade.change_over();
+        });
         let writers = (0..6).map(async |_| {
             let mut sums = Vec::new();
             while !operator.is_finished() {

@@ -53,6 +53,27 @@ fn a_deleted_sharded_cluster_returns_from_a_bucket() {
 
 #[test]
 #[ignore = "needs rclone"]
+fn init_restores_from_a_bucket_and_leaves_no_download() {
+    for subcommand in ["serve", "serve-sharded"] {
+        in_bucket(|place, _| {
+            wait_for_new_backup(&place.start(subcommand, 1, &[]));
+            let mut cluster = place.cluster(subcommand, 3, &["--join", "--self-repair", "--cluster-id=2"]);
+            cluster.nodes().for_each(|node| cluster.start(node));
+            let refusal = raftctl(&cluster, "init").unwrap_err();
+            let last = refusal.rsplit(' ').next().unwrap();
+            assert_eq!(
+                raftctl(&cluster, &format!("init --restore {last}")).unwrap(),
+                "created the cluster\n"
+            );
+            let names =
+                Vec::from_iter(fs::read_dir(cluster.data(1)).unwrap().map(|it| it.unwrap().file_name()));
+            assert!(!format!("{names:?}").contains(".restore"), "{names:?}");
+        });
+    }
+}
+
+#[test]
+#[ignore = "needs rclone"]
 fn a_bucket_loses_only_the_old_backups_of_this_cluster() {
     with_server(&[], |address, root, _| {
         let (to, files) = ("s3://bucket/zürich a+b".to_owned(), root.join("bucket/zürich a+b"));

@@ -12,32 +12,38 @@ use crate::{config::Config, runtime::Runtime, types::Time};
 const BYTES_MIN: u64 = 16 << 10;
 const BYTES_MAX: u64 = 256 << 10;
 
+/// What the earlier parts have shown about a link.
+#[derive(Clone, Copy)]
+pub(super) struct Pace {
+    bytes: u64,
+    quickest: Duration,
+}
+
 pub(super) struct PartSize<'a> {
     runtime: &'a dyn Runtime,
     config: &'a Config,
-    bytes: u64,
+    pub(super) pace: Pace,
     began: Option<Time>,
-    quickest: Duration,
 }
 
 impl<'a> PartSize<'a> {
     pub(super) fn new(runtime: &'a dyn Runtime, config: &'a Config) -> PartSize<'a> {
-        PartSize { runtime, config, bytes: BYTES_MIN, began: None, quickest: Duration::MAX }
+        PartSize { runtime, config, pace: Pace { bytes: BYTES_MIN, quickest: Duration::MAX }, began: None }
     }
 
     /// Call this when the previous part has arrived.
     pub(super) fn next_bytes(&mut self) -> u64 {
         let now = self.runtime.now();
         if let Some(took) = self.began.replace(now).map(|began| now.since(began)) {
-            self.quickest = self.quickest.min(took);
-            if took - self.quickest < self.config.election_timeout_min / 8 {
-                self.bytes = BYTES_MAX.min(self.bytes * 2);
+            self.pace.quickest = self.pace.quickest.min(took);
+            if took - self.pace.quickest < self.config.election_timeout_min / 8 {
+                self.pace.bytes = BYTES_MAX.min(self.pace.bytes * 2);
             }
         }
-        self.bytes.min(self.config.command_bytes_max.div_ceil(2))
+        self.pace.bytes.min(self.config.command_bytes_max.div_ceil(2))
     }
 
-    pub(super) fn split(mut self, mut data: Bytes) -> impl Iterator<Item = Bytes> {
+    pub(super) fn split(&mut self, mut data: Bytes) -> impl Iterator<Item = Bytes> {
         std::iter::from_fn(move || {
             (!data.is_empty()).then(|| data.split_to(data.len().min(self.next_bytes() as usize)))
         })

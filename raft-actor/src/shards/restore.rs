@@ -239,10 +239,14 @@ impl Router {
     }
 
     pub(super) async fn install(&self, target: Target, is_start: bool, data: Bytes) -> Result<(), MapError> {
-        for (number, part) in self.part_size().split(data).enumerate() {
+        // An operator sends a shard in many calls.
+        let mut size = self.part_size();
+        size.pace = self.routes().install_pace.filter(|_| !is_start).unwrap_or(size.pace);
+        for (number, part) in size.split(data).enumerate() {
             let is_first: bool = is_start && number == 0;
             self.send_step(target, BackupRequest::Install { is_first, part }).await?;
         }
+        self.routes().install_pace = Some(size.pace);
         Ok(())
     }
 

@@ -18,6 +18,7 @@ use super::{
     data_group::{Export, GroupCommand, Owner},
     map::{MapMachine, ShardMap},
     missing::Absences,
+    part_size::Pace,
     peers::{Peers, unreachable},
     replica::Replica,
     requests::{Reply, Request},
@@ -101,6 +102,7 @@ pub(super) struct Routes {
     pub(super) version_rounds: u32,
     pub(super) trials: Trials,
     pub(super) copies: Copies,
+    pub(super) install_pace: Option<Pace>,
     pub(super) arrivals: Arrivals,
     /// Of the requests that wait for a group's leader, only the holder of its lock probes the members.
     pub(super) searches: BTreeMap<GroupId, Arc<tokio::sync::Mutex<()>>>,

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod bootstrap;
+mod creation;
 mod duplicates;
 mod handover;
 mod joining;

@@ -4,6 +4,7 @@ use std::{
     cell::{RefCell, RefMut},
     collections::{BTreeMap, BTreeSet},
     fs::File,
+    io::Write,
     path::PathBuf,
     sync::Arc,
     time::Duration,
@@ -72,6 +73,7 @@ impl Site {
             self_repair: false,
             voters: 0,
             voter_timeout: Duration::from_secs(20),
+            voters_return: false,
             append_entries_max: raft_actor::Config::default().append_entries_max,
             restore: None,
         };
@@ -306,11 +308,21 @@ impl Site {
     }
 
     pub(super) async fn back_up(&self, id: u64) -> PathBuf {
-        let node = self.call(id, async |it| it.replicas().remove(&GroupId(0))).await.flatten().unwrap();
-        let backup = node.backup(Consistency::Linearizable).await.unwrap();
-        let file = self.backups.path().join(self.runtime.now().0.to_string());
-        backup.write_to(ClusterId(1), &mut File::create(&file).unwrap()).unwrap();
-        file
+        let path = self.backups.path().join(self.runtime.now().0.to_string());
+        let mut file = File::create(&path).unwrap();
+        match self.call(id, async |it| it).await.unwrap() {
+            Process::Plain(node) => {
+                let backup = node.backup(Consistency::Linearizable).await.unwrap();
+                backup.write_to(ClusterId(1), &mut file).unwrap();
+            }
+            Process::Sharded(_, node) => {
+                let mut backup = node.backup(ClusterId(1), Consistency::Linearizable).await.unwrap();
+                while let Some(piece) = backup.next_piece().await.unwrap() {
+                    file.write_all(&piece).unwrap();
+                }
+            }
+        }
+        path
     }
 
     /// Empties the directories of these nodes, and makes them initial members of a cluster.

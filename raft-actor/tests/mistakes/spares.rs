@@ -85,6 +85,34 @@ fn a_spare_replaces_a_dead_voter_in_one_change_and_that_voter_returns_as_a_spare
 }
 
 #[test]
+fn with_voters_return_a_replaced_voter_gets_its_vote_and_its_data_back() {
+    plain_and_sharded(&ALL, async |site| {
+        (1..=MACHINES).for_each(|id| site.machine(id).voters_return = true);
+        site.want_voters(3).await;
+        site.ask_to_join(4, 2).await.unwrap();
+        for has_lost_disk in [false, true] {
+            site.stop(&[3]);
+            site.sleep(25_000).await;
+            assert_eq!(site.voters().await, [1, 2, 4]);
+            site.await_data_on([1, 2, 4]).await;
+            // The claim outlasts the leader, and nobody waits for it.
+            site.start(&[1, 2, 4]).await;
+            site.await_health().await;
+            let main = site.health().await.groups.remove(&MAIN).unwrap();
+            assert!(main.stand_ins.is_empty() && main.lent_data.is_empty(), "{main:?}");
+            if has_lost_disk {
+                site.unmount(&[3]);
+            }
+            site.start(&[3]).await;
+            site.sleep(15_000).await;
+            assert_eq!(site.voters().await, ALL);
+            site.await_data_on(ALL).await;
+            site.assert_serve(&[1, 2, 3, 4]).await;
+        }
+    });
+}
+
+#[test]
 fn a_dead_voter_keeps_its_vote_until_there_is_a_spare_that_works() {
     plain(&ALL, async |site| {
         site.want_voters(3).await;

@@ -328,7 +328,9 @@ impl HttpClient {
     }
 
     fn is_silent(&self, node: &str) -> bool {
-        let probe = |url| self.agent.get(url).config().timeout_global(Some(PROBE_TIMEOUT)).build().call();
+        let limit: Duration =
+            self.agent.config().timeouts().global.unwrap_or(PROBE_TIMEOUT).min(PROBE_TIMEOUT);
+        let probe = |url| self.agent.get(url).config().timeout_global(Some(limit)).build().call();
         matches!(self.url(node, "/livez").map(probe), Ok(Err(ureq::Error::Timeout(_))))
     }
 

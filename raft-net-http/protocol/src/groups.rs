@@ -120,6 +120,9 @@ impl Overview {
     fn meaning(&self, health: &Health) -> String {
         let mut sentences = Vec::new();
         match Vec::from_iter(health.groups.keys().filter(|id| !self.groups.contains_key(id))).as_slice() {
+            _ if health.lacks_map && health.groups.values().all(|it| it.members.voters().is_empty()) => {
+                sentences.push(format!("No node that responds has joined a cluster. {FOR_EMPTY_NODES}"));
+            }
             _ if health.lacks_map => sentences.push("The node that answers has no shard map yet.".to_owned()),
             [] => {}
             [group] => sentences.push(format!("No member of group {group} responds.")),
@@ -140,6 +143,9 @@ impl Overview {
         sentences.join(" ")
     }
 }
+
+const FOR_EMPTY_NODES: &str = "If they had data, check that their volumes are mounted. Only if no cluster exists \
+                               yet, create it with `raftctl init`.";
 
 /// If only silent leaders with followers keep the groups from counting as writable, returns one of them.
 fn only_unasked_leaders(health: &Health) -> Option<NodeId> {

@@ -107,6 +107,13 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
         self
     }
 
+    /// Opens only `/raft/v1/query`, if the [recommended defaults](crate::Defaults::V2) have closed it.
+    #[must_use = "only the returned handle serves queries"]
+    pub fn with_queries(mut self) -> ShardedService<S, M> {
+        ServerParts::make_mut(&mut self.server).open_queries();
+        self
+    }
+
     /// Does the same as [`Service::with_command_check`].
     #[must_use = "only the returned handle checks commands"]
     pub fn with_command_check(

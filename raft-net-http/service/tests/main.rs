@@ -4,6 +4,7 @@ mod axum_bodies;
 mod batches;
 mod board;
 mod browser;
+mod defaults;
 mod divergence;
 mod embedding;
 mod event_stream;

@@ -95,12 +95,15 @@ impl Torture {
         fs::create_dir(&backups)?;
         let housekeeping = if plan.has_frequent_housekeeping() { FREQUENT_HOUSEKEEPING } else { "" };
         let timeout = VOTER_TIMEOUT.as_secs();
-        let flags =
-            format!("--self-repair --voters {VOTERS} --voter-timeout {timeout}s {housekeeping} --backup-to");
+        let flags = format!(
+            "--join --self-repair --voters {VOTERS} --voter-timeout {timeout}s {housekeeping} --backup-to"
+        );
         self.cluster.flags = flags.split_whitespace().map(Into::into).chain([backups.into()]).collect();
         (1..=VOTERS).try_for_each(|node| self.cluster.start(node))?;
+        self.wait("availability: init", |it| {
+            Ok(Some(it.cluster.operator(1).create_cluster(&Default::default())?))
+        })?;
         self.await_health(VOTERS)?;
-        self.cluster.flags.push("--join".into());
         self.cluster.start(NODES)?;
         self.await_health(NODES)?;
         self.load.start(plan.form, &self.cluster.processes.addresses());

@@ -170,6 +170,7 @@ pub(super) struct ReadRequest {
 #[derive(Clone, Debug)]
 pub(super) struct Transfer {
     pub(super) to: NodeId,
+    pub(super) began: Time,
     /// When the leader gives up the transfer.
     pub(super) deadline: Time,
     /// When the leader last asked the successor to start an election. The message may be lost.

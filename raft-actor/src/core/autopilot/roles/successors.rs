@@ -14,7 +14,7 @@
 //! choice, and gets a successor for being stuck again only if that one is fit. So the data never circles.
 //! Only an operator clears the record, because a node may be able to copy data that it can't run with.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::cmp::Reverse;
 
 use super::{Cluster, Next, TakeOver, Wait, cluster::record, first_step};
 use crate::{
@@ -131,6 +131,7 @@ impl Cluster<'_> {
     }
 
     /// Ends the loans if no lender waits for its groups. They last until then, because it can stop again.
+    /// An overdue lender keeps only its own loan open.
     pub(super) fn return_data(&self) -> Next {
         let plan = self.members.plan();
         if plan.lent_data.is_empty() || self.is_leader_new || self.data_nodes.is_empty() {
@@ -142,12 +143,15 @@ impl Cluster<'_> {
             self.has_data(**borrower)
                 && (is_moving || (plan.successors.is_empty() && !self.has_data(**lender)))
         };
-        let loans = BTreeMap::from_iter(plan.lent_data.iter().filter(can_return).map(|it| (*it.0, *it.1)));
-        let are_overdue: bool = loans.keys().all(|lender| plan.overdue.contains(lender));
-        if are_overdue && plan.successors.is_empty() && loans != plan.lent_data {
-            return record(Plan { lent_data: loans, ..plan.clone() }, None);
+        let loans = Vec::from_iter(plan.lent_data.iter().filter(can_return));
+        if plan.successors.is_empty() && loans.iter().all(|(lender, _)| plan.overdue.contains(lender)) {
+            let mut lent_data = plan.lent_data.clone();
+            lent_data.retain(|lender, holder| !loans.is_empty() && lender != holder);
+            if lent_data != plan.lent_data {
+                return record(Plan { lent_data, ..plan.clone() }, None);
+            }
         }
-        first_step(loans.into_iter().map(|(lender, borrower)| {
+        first_step(loans.into_iter().map(|(&lender, &borrower)| {
             let mut plan = plan.clone();
             // While another node is away, the lender may have to succeed that one.
             let fails = |it: &NodeId| !self.can_take_data(*it) || self.member(*it).stopped_since.is_some();

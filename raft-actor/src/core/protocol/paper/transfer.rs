@@ -4,7 +4,7 @@ use std::{cmp::Reverse, mem};
 
 use super::{
     progress::Progress,
-    state::{Protocol, Transfer},
+    state::{Protocol, RoleState, Transfer},
 };
 use crate::{
     core::Effect,
@@ -19,12 +19,12 @@ impl Protocol {
         if self.leadership().is_some_and(|leadership| leadership.transfer.is_some()) {
             return;
         }
-        let deadline = self.now.after(self.config.election_timeout_max);
+        let (began, deadline) = (self.now, self.now.after(self.config.election_timeout_max));
         match self.find_successor(to) {
             Ok(to) => {
                 if let Some(leadership) = self.leadership_mut() {
                     leadership.transfer =
-                        Some(Transfer { to, deadline, asked_at: None, is_planned, is_delayed: false });
+                        Some(Transfer { to, began, deadline, asked_at: None, is_planned, is_delayed: false });
                 }
             }
             Err(reason) => self.effects.push(Effect::TransferEnded { outcome: Err(reason) }),
@@ -101,12 +101,16 @@ impl Protocol {
         let wait_max = self.config.election_timeout_max / 2;
         let to_apply = if is_planned { last } else { self.commit_index.min(self.log.flushed()) };
         let has_answered = self.applied_index >= to_apply || !self.can_serve();
-        if is_planned && self.is_applying_first() {
-            // The successor would begin the same command anew, and its clients would get no response.
+        // The successor would begin the same command anew, and its clients would get no response.
+        let is_applying = is_planned && self.is_applying_first() && !self.applying.is_housekeeping;
+        let RoleState::Leader(leadership) = &mut self.role else { return };
+        let Some(transfer) = &mut leadership.transfer else { return };
+        if is_applying {
+            // New writes would wait for these commands anyway. Without them, the queue ends.
+            let latest = transfer.began.after(self.config.request_timeout / 2);
+            transfer.deadline = transfer.deadline.max(latest.min(now.after(wait_max)));
             return;
         }
-        let Some(leadership) = self.leadership_mut() else { return };
-        let Some(transfer) = &mut leadership.transfer else { return };
         let is_ready = leadership.peers.get(&transfer.to).is_some_and(|peer| peer.match_index() == last);
         let is_asked = transfer.asked_at.is_some_and(|asked| now.since(asked) < repeat_after);
         let is_late = transfer.deadline.since(now) < wait_max;

@@ -236,6 +236,7 @@ fn config(drawn: &BTreeSet<Ingredient>, nodes: u64, chance: &mut Chance) -> Conf
     config.lease_reads = drawn.contains(&Ingredient::LeaseReads);
     if drawn.contains(&Ingredient::Spares) {
         (config.voters, config.voter_timeout) = (nodes, chance.millis(2000, 10_000));
+        config.voters_return = config.voter_timeout.as_millis().is_multiple_of(2);
     }
     if drawn.contains(&Ingredient::Turns) {
         config.large_state_bytes = 1;

@@ -1,0 +1,45 @@
+//! The recommended defaults. The package `docs` runs programs that read their settings with them.
+
+use raft_service::{Defaults, Service};
+
+use crate::support::{Counters, FRAMEWORKS, connect, exchange, settings, try_settings};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_client_routes_are_closed_until_the_program_opens_them() {
+    type Open = fn(Service<Counters>) -> Service<Counters>;
+    let cases: [(Open, [u16; 3]); 4] = [
+        (|raft| raft, [403, 403, 403]),
+        (Service::with_queries, [403, 403, 200]),
+        (|raft| raft.with_client_routes().with_queries(), [200, 200, 200]),
+        (|raft| raft.with_queries().with_command_check(|_, _| Ok(())), [200, 200, 200]),
+    ];
+    for ((open, expected), framework) in cases.into_iter().zip(FRAMEWORKS.into_iter().cycle()) {
+        let directory = tempfile::tempdir().unwrap();
+        let builder = Service::builder(Counters::default()).defaults(Defaults::V2);
+        let raft = open(builder.settings(settings(directory.path(), &[])).start().await.unwrap());
+        tokio::spawn(framework.serve(raft.clone()));
+        let post = |(path, body): (&str, &str)| {
+            let json = ["content-type: application/json"];
+            exchange(connect(&raft.settings().address), &format!("POST {path}"), &json, body).status
+        };
+        let write = ("/raft/v1/write", r#"{"type":"Add","key":"a","amount":1}"#);
+        assert_eq!([write, ("/raft/v1/session", "{}"), ("/raft/v1/query", r#""a""#)].map(post), expected);
+        assert_eq!(post(("/add", "a")), 200);
+        raft.node().shutdown().await;
+    }
+}
+
+#[test]
+fn only_a_trial_creates_itself() {
+    let directory = tempfile::tempdir().unwrap();
+    let joins = |flags: &[(&str, &str)]| {
+        try_settings(directory.path(), &[&[("join", "auto")], flags].concat()).unwrap().join
+    };
+    let three = ("members", "1=127.0.0.1:1,2=127.0.0.1:2,3=127.0.0.1:3");
+    assert!(!joins(&[]) && !joins(&[("address", "localhost:1")]) && !joins(&[("address", "[::1]:1")]));
+    assert!(!joins(&[three, ("drill", "true")]));
+    assert!(joins(&[three]));
+    assert!(joins(&[("members", "2=127.0.0.1:2")]));
+    assert!(joins(&[("members", "1=node1:1")]));
+    assert!(joins(&[("address", "0.0.0.0:1"), ("members", "1=127.0.0.1:1")]));
+}
