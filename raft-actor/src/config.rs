@@ -140,8 +140,9 @@ pub struct Config {
     /// How long a node must make no progress before a spare replaces it. Time without a quorum does
     /// not count. At least `election_timeout_max`. Default: 600 s.
     pub voter_timeout: Duration,
-    /// Give a node its vote and its data groups back from the spare, even if it returns after `voter_timeout`.
-    /// This keeps the voters in their zones. Use the same value on every node. Default: false.
+    /// Give a node its vote and its data groups back from the spare, even if it returns after
+    /// `voter_timeout`. This keeps the voters in their zones. Use the same value on every node. Default:
+    /// false.
     pub voters_return: bool,
     /// Where the server of `raft-net-http` saves scheduled backups: a directory, or `s3://bucket/path` with
     /// its feature `s3`. The node itself ignores this. The server gets it only from `Settings` or
@@ -247,8 +248,8 @@ impl Config {
         if self.drill { Config { self_repair: false, voters: 0, ..self } } else { self }
     }
 
-    /// Returns the settings that need the same value on every node, unless they have no effect. This is public
-    /// only for the admin routes.
+    /// Returns the settings that need the same value on every node, unless they have no effect. This is
+    /// public only for the admin routes.
     #[doc(hidden)]
     pub fn common_settings(&self) -> BTreeMap<String, String> {
         let (saves, seconds) = (self.backup_to.is_some(), |it: Duration| format!("{}s", it.as_secs()));

@@ -315,10 +315,11 @@ fn only_the_checked_entry_appends_a_membership() {
         path.starts_with("raft-actor/src/core/") && code.contains("Payload::Membership(")
     });
     let names = Vec::from_iter(files.iter().filter_map(|(path, _)| path.rsplit('/').next()));
-    // In the first, a follower repeats an entry of its leader. `log.rs` only reads entries.
+    // The first begins an empty log. In the second, a follower repeats an entry of its leader. `log.rs` only
+    // reads entries.
     assert_eq!(
         names,
-        ["terms_after_restore.rs", "log.rs", "membership_checks.rs", "tests.rs"],
+        ["creation.rs", "terms_after_restore.rs", "log.rs", "membership_checks.rs", "tests.rs"],
         "add an `Amendment` instead"
     );
 }

@@ -222,7 +222,7 @@ fn a_leader_with_a_queue_of_slow_commands_hands_over_for_its_turn() {
     simulate(0, async |simulator| {
         let test = Test::start(simulator, 3, |config| config.skip_panics = Some(true)).await;
         let (leader, is_done) = (test.cluster.node(test.first_leader), Cell::new(false));
-        let writers = (0..100).map(async |_| {
+        let writers = (0..90).map(async |_| {
             while !is_done.get() {
                 leader.write(SLOW_COMMAND).await.unwrap();
             }

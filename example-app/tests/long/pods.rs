@@ -13,8 +13,6 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 struct Pods {
     processes: Processes,
     peer_addresses: Vec<String>,
-    /// The operator's edits of the manifest.
-    edits: BTreeMap<&'static str, &'static str>,
 }
 
 impl Pods {
@@ -25,7 +23,7 @@ impl Pods {
         let pairs =
             lines.windows(2).map(|it| it[0].strip_prefix("- name: ").zip(it[1].strip_prefix("value: ")));
         for (name, value) in pairs.flatten() {
-            let mut value = self.edits.get(name).unwrap_or(&value).trim_matches('"').to_owned();
+            let mut value = value.trim_matches('"').to_owned();
             for (known, text) in &variables {
                 value = value.replace(&format!("$({known})"), text);
             }
@@ -85,7 +83,7 @@ impl Pods {
 #[test]
 fn one_template_scales_from_three_pods_to_five_and_back() {
     let peer_addresses = Vec::from_iter((0..5).map(|_| ports::reserve().to_string()));
-    let mut pods = Pods { processes: Processes::new(5), peer_addresses, edits: BTreeMap::new() };
+    let mut pods = Pods { processes: Processes::new(5), peer_addresses };
     let nodes = (1..=5).map(|node| format!("--node={node}=127.0.0.1"));
     let new = ["raftctl", "certs", "new", "--cluster=1", &pods.path("certs")].map(str::to_owned);
     raftctl::commands::run(new.into_iter().chain(nodes).map(Into::into), &mut Vec::new()).unwrap();

@@ -276,12 +276,14 @@ impl Upgrade {
         println!("node {node} starts: {release:?}");
         self.cluster.program = self.application.program(release);
         self.releases[node - 1] = release;
-        // An upgrade comes before the recommended defaults, so these variables undo the program's call.
-        let old_defaults =
-            ["RAFT_JOIN", "RAFT_SELF_REPAIR", "RAFT_VOTERS_RETURN"].map(|it| (it, "false".into()));
-        let lacks_call =
-            self.application == Application::Counter && release == Release::New && !self.has_call;
-        self.cluster.variables.insert(node, if lacks_call { old_defaults.into() } else { Vec::new() });
+        let mut variables = Vec::new();
+        if self.application == Application::Counter && release == Release::New {
+            variables.push(("RAFT_CLIENT_ROUTES", "true".to_owned()));
+            // An upgrade comes before the recommended defaults, so these variables undo the program's call.
+            let undone = ["RAFT_JOIN", "RAFT_SELF_REPAIR", "RAFT_VOTERS_RETURN"];
+            variables.extend(undone.iter().filter(|_| !self.has_call).map(|it| (*it, "false".to_owned())));
+        }
+        self.cluster.variables.insert(node, variables);
         self.cluster.start(node);
         self.wait_until_healthy();
     }

@@ -133,9 +133,9 @@ impl Groups {
         ShardedBackup::begin(self.router().ok_or(ReadError::Stopped)?, cluster_id, consistency).await
     }
 
-    /// Does the same as [`AnyNode::found_cluster`] for group 0. Without `members`, it only offers the backup to
-    /// a restore that has begun. Keep that file until [`Groups::shards_restored`] returns. This and that method
-    /// are public only for the admin routes.
+    /// Does the same as `AnyNode::found_cluster` for group 0. Without `members`, it only offers the backup to
+    /// a restore that has begun. Keep that file until `shards_restored` returns. Both methods are public only
+    /// for the admin routes.
     #[doc(hidden)]
     pub fn found_shards(
         &self,

@@ -201,8 +201,8 @@ impl Operator {
         self.repeat(|| self.http.supervised().write("/raft/v1/snapshot", &()))
     }
 
-    /// Creates the cluster, or finishes its creation. Changes nothing if it exists. A restore can take minutes,
-    /// so give the operator a long timeout. This method does not retry a refusal.
+    /// Creates the cluster, or finishes its creation. Changes nothing if it exists. A restore can take
+    /// minutes, so give the operator a long timeout. This method does not retry a refusal.
     ///
     /// # Errors
     ///

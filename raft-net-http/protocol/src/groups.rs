@@ -144,8 +144,8 @@ impl Overview {
     }
 }
 
-const FOR_EMPTY_NODES: &str = "If they had data, check that their volumes are mounted. Only if no cluster exists \
-                               yet, create it with `raftctl init`.";
+const FOR_EMPTY_NODES: &str = "If they had data, check that their volumes are mounted. Only if no cluster \
+                               exists yet, create it with `raftctl init`.";
 
 /// If only silent leaders with followers keep the groups from counting as writable, returns one of them.
 fn only_unasked_leaders(health: &Health) -> Option<NodeId> {

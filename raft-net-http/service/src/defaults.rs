@@ -6,7 +6,7 @@ use raft_net_http::{
     settings::{DEFINITIONS, Definition},
 };
 
-/// A named list of defaults for the settings, for [`ServiceBuilder::defaults`](crate::ServiceBuilder::defaults).
+/// A list of defaults for the settings, for [`defaults`](crate::ServiceBuilder::defaults) of a builder.
 ///
 /// A list never changes after its release, so no upgrade changes what your program does. A later release adds
 /// a new list instead. A program that chooses none has the first defaults, those of `--help`.
@@ -20,7 +20,7 @@ pub enum Defaults {
     /// | `join = "auto"` | Empty nodes wait for their cluster. `raftctl init` creates it. |
     /// | `self_repair = true` | The cluster replaces lost disks, and admits new nodes. |
     /// | `voters_return = true` | A voter that returns gets its place back from the spare. |
-    /// | `client_routes = false` | Only your handlers submit commands, until you [open the routes](crate::Service::with_client_routes). |
+    /// | `client_routes = false` | Only your handlers submit commands, until you call `with_client_routes`. |
     V2,
 }
 

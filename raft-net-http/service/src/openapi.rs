@@ -47,7 +47,7 @@ where
     #[must_use = "only the returned handle serves the document"]
     pub fn with_openapi(mut self) -> ShardedService<S, M> {
         describe(&mut self.server, M::ENCODING, writes::<M>(), Some(queries::<M>()));
-        self
+        self.with_queries()
     }
 }
 

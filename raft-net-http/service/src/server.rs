@@ -21,8 +21,8 @@ use crate::{
 
 impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// Opens `/raft/v1/write`, `/raft/v1/session` and `/raft/v1/query`, which the
-    /// [recommended defaults](crate::Defaults::V2) close. Every caller with the role `client` can then submit any
-    /// command, past your handlers. [`Service::with_command_check`] opens them with a check.
+    /// [recommended defaults](crate::Defaults::V2) close. Every caller with the role `client` can then submit
+    /// any command, past your handlers. [`Service::with_command_check`] opens them with a check.
     #[must_use = "only the returned handle serves these routes"]
     pub fn with_client_routes(mut self) -> Service<S, M> {
         ServerParts::make_mut(&mut self.server).closed = &[];

@@ -137,9 +137,9 @@ table! {
          uses `address` for both clients and nodes.";
     new("join", "false") => join: read_join(values, name),
         "An empty node waits for its cluster, so it never forms a second one. `raftctl init` creates the\n\
-         cluster. With `self_repair`, the node asks the nodes in `members` to add it, and otherwise waits for\n\
-         `raftctl member add`. `auto` is true, except in a drill, in `raftctl dev`, and for a single node on\n\
-         loopback.";
+         cluster. With `self_repair`, the node asks the nodes in `members` to add it, and otherwise waits\n\
+         for `raftctl member add`. `auto` is true, except in a drill, in `raftctl dev`, and for a single\n\
+         node on loopback.";
     required("members", r#"["1=127.0.0.1:7001", "2=127.0.0.1:7002", "3=127.0.0.1:7003"]"#)
         => members: read_members(values, name, join, &data),
         "Initial members of the cluster, as id=host:port. Use the same list on all initial members. The\n\
@@ -227,8 +227,8 @@ table! {
         "Accept requests with several writes or queries. Turn it off if a proxy or middleware checks,\n\
          limits or logs each call. Rust clients then send single requests.";
     optional("client_routes", "false") => client_routes: values.parse(name, parse_bool),
-        "In a Service, serve /raft/v1/write, /raft/v1/session and /raft/v1/query although the program has not\n\
-         opened them. By default, this is false with the recommended defaults, and true without them.";
+        "In a Service, serve /raft/v1/write, /raft/v1/session and /raft/v1/query although the program has\n\
+         not opened them. By default, this is false with the recommended defaults, and true without them.";
     new("notify_systemd", "true") => notify_systemd: values.flag(name),
         "In a unit with Type=notify, extend the start timeout while the node replays its log, and then\n\
          report that it is ready. Turn it off if the program notifies systemd itself.";

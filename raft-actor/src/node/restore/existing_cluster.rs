@@ -125,8 +125,8 @@ impl ExistingCluster {
     fn report_skip(&self, file: &Path, action: &str) {
         tracing::warn!(
             node = %self.node,
-            "self-repair: this node skips the restore of {0}, and {action}; to restore the backup, stop all \
-             nodes, empty their data directories, start them with `join`, and run `raftctl init --restore {0}`",
+            "self-repair: this node skips the restore of {}, and {action}; to restore the backup, stop all \
+             nodes, empty their data directories, start them with `join`, and run `raftctl init --restore`",
             file.display()
         );
     }

@@ -40,8 +40,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// A question to another node travels in a header.
 const BACKUP_BYTES_MAX: usize = 1024;
 
-const SAME_ID: &str = "the backup has this cluster's `cluster_id`, so old clients can't tell that the restore \
-                       has lost writes; restart them, or restore with a new id";
+const SAME_ID: &str = "the backup has this cluster's `cluster_id`, so old clients can't tell that the \
+                       restore has lost writes; restart them, or restore with a new id";
 
 pub(crate) async fn create(shared: web::Data<Shared>, body: Bytes) -> Answer<Created> {
     let request: Creation = parse(&body)?;
@@ -144,14 +144,15 @@ impl Nodes {
             let candidacy: &Candidacy = self.responses[&node].as_ref().map_err(|it| self.silence(it))?;
             if !candidacy.members.as_ref().is_ok_and(|it| has_same_roles(it, &self.members)) {
                 return Err(refuse(format!(
-                    "nodes {} and {node} differ in `members`, `witnesses` or `priorities`; use the same lists on \
-                     all initial members",
+                    "nodes {} and {node} differ in `members`, `witnesses` or `priorities`; use the same \
+                     lists on all initial members",
                     self.own
                 )));
             }
             if candidacy.has_restore_setting && request.restore.is_none() {
                 return Err(refuse(format!(
-                    "node {node} has the setting `restore`; pass that backup with --restore, or remove the setting"
+                    "node {node} has the setting `restore`; pass that backup with --restore, or remove \
+                     the setting"
                 )));
             }
             members = members.with_incarnation(node, candidacy.incarnation);
@@ -190,8 +191,8 @@ impl Nodes {
         Err(refuse(match chosen {
             None => format!(
                 "`backup_to` has backups of an earlier cluster, so check that the nodes use the right data \
-                 directories; to continue from the last-saved backup, pass --restore {name}; to begin without \
-                 its data, pass --despite {name}"
+                 directories; to continue from the last-saved backup, pass --restore {name}; to begin \
+                 without its data, pass --despite {name}"
             ),
             Some(_) => format!(
                 "`backup_to` may have a later state than this backup; the last-saved backup is {name}; to \
@@ -211,8 +212,8 @@ impl Nodes {
         match genesis.zip(self.chosen(holder)?) {
             Some((genesis, chosen)) if has_begun_with(genesis, &chosen.snapshot) => Ok(Some(holder)),
             _ => Err(refuse(
-                "the cluster exists, and has not begun with this backup; to replace its data, stop all nodes, \
-                 empty their data directories, start them, and repeat this command",
+                "the cluster exists, and has not begun with this backup; to replace its data, stop all \
+                 nodes, empty their data directories, start them, and repeat this command",
             )),
         }
     }

@@ -57,10 +57,10 @@ impl Cluster<'_> {
             return Some(Err(Wait::Recovery(old)));
         }
         let text = format!("replaces node {old} with node {best}, because {}", self.describe_silence(old));
-        match self.wanted.returns_voters {
-            true => self.pass_vote(old, best, text),
-            false => self.step(MembershipChange::new().promote(best).demote(old), None, text),
+        if self.wanted.returns_voters {
+            return self.pass_vote(old, best, text);
         }
+        self.step(MembershipChange::new().promote(best).demote(old), None, text)
     }
 
     pub(super) fn add_voters(&self) -> Next {

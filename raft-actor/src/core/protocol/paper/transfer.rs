@@ -106,8 +106,11 @@ impl Protocol {
         let RoleState::Leader(leadership) = &mut self.role else { return };
         let Some(transfer) = &mut leadership.transfer else { return };
         if is_applying {
-            // New writes would wait for these commands anyway. Without them, the queue ends.
-            let latest = transfer.began.after(self.config.request_timeout / 2);
+            // Without new writes, the queue ends. But those writes then also wait for the successor to apply
+            // the same commands, so a long command is not worth waiting for.
+            let since = self.applying.timed.map_or(now, |(_, since)| since);
+            let limit = self.config.request_timeout;
+            let latest = transfer.began.after(limit / 2).min(since.after(limit * 2 / 5));
             transfer.deadline = transfer.deadline.max(latest.min(now.after(wait_max)));
             return;
         }

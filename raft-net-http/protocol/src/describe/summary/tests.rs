@@ -212,7 +212,7 @@ fn a_node_outside_the_cluster_says_so() {
     edit(&mut new, 2, |node| *node = NodeStatus { id: node.id, ..NodeStatus::default() });
     let expected = "Node 2 has not joined a cluster yet. If it had data, check that its volume is \
                     mounted. Otherwise, add it through one of the members. Only if no \
-                    cluster exists yet, start its first nodes once with `--join=false`.";
+                    cluster exists yet, create it with `raftctl init`.";
     assert_eq!(cluster(new).summary, expected);
 }
 
