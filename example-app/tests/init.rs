@@ -2,6 +2,7 @@
 
 use std::{fs, thread, time::Duration};
 
+use raft_harness::any_program::raftctl as run_on;
 use serde_json::json;
 
 use crate::{
@@ -81,8 +82,31 @@ fn no_second_cluster_forms(subcommand: &'static str) {
     assert_has(&cluster, "kept");
     wipe(&mut cluster, &[1, 2]);
     refusal(&cluster, "init", "the cluster exists, but accepts no writes");
-    wipe(&mut cluster, &[1, 2, 3]);
-    fails_with(&cluster, 2, "raftctl init");
+    wipe(&mut cluster, &[3]);
+    fails_with(&cluster, 3, "raftctl init");
+    // Node 3 has rejected the other two, but that no longer counts.
+    assert_eq!(raftctl(&cluster, "init").unwrap(), CREATED);
+}
+
+#[test]
+fn a_later_member_with_the_data_prevents_a_second_cluster() {
+    // A single initial member finds a leader. Three of them find only a spare.
+    for (initial, nodes, words) in [(1, 3, "exists"), (3, 4, "node 4 has the data of an earlier cluster")] {
+        let mut cluster = waiting("serve", nodes);
+        cluster.first_members = initial;
+        let init =
+            |cluster: &Cluster| run_on(&cluster.address(1), &["init"]).unwrap_or_else(|it| it.to_string());
+        cluster.nodes().for_each(|node| cluster.start(node));
+        assert_eq!(init(&cluster), CREATED);
+        for node in initial + 1..=nodes {
+            let role = if initial == 1 { "" } else { " --learner" };
+            repeat(&cluster, &format!("member add {node} {}{role}", cluster.address(node)));
+            cluster.wait_until_caught_up(node, TIMEOUT);
+        }
+        wipe(&mut cluster, &Vec::from_iter(1..=initial));
+        let output = init(&cluster);
+        assert!(output.contains(words) || output.contains("an earlier cluster"), "{output}");
+    }
 }
 
 #[test]
@@ -152,9 +176,11 @@ fn settings_that_contradict_the_command_create_nothing() {
     let mut cluster = waiting("serve", 3);
     cluster.witness = Some(1);
     [1, 2].into_iter().for_each(|node| cluster.start(node));
-    for (flag, words) in
-        [("--priorities=3=5", "differ in `members`"), ("--restore=old", "the setting `restore`")]
-    {
+    for (flag, words) in [
+        ("--priorities=3=5", "differ in `members`"),
+        ("--restore=old", "the setting `restore`"),
+        ("--witness", "the setting `witness`"),
+    ] {
         cluster.flags.push(flag.to_owned());
         cluster.start(3);
         refusal(&cluster, "init", words);

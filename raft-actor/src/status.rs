@@ -173,6 +173,10 @@ pub struct Status {
     /// Whether the reason for `refusal` is that the cluster knows this node with another data directory.
     #[serde(default)]
     pub is_disk_replaced: bool,
+    /// The last node that has sent the reason for `refusal`. This is public only for the admin routes.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub refused_by: Option<NodeId>,
     /// [`Config::self_repair`](crate::Config::self_repair).
     #[serde(default)]
     pub self_repair: bool,

@@ -171,7 +171,7 @@ impl Settings {
             );
         }
         if let Some(origin) = values.origin.take() {
-            next_start::remember(&settings, origin);
+            next_start::remember(&settings, values::Origin { is_join_auto: values.is_join_auto, ..origin });
         }
         settings
     }
@@ -185,7 +185,7 @@ impl Settings {
         };
         let is_alone_on_loopback: bool = self.members.keys().eq([&self.node_id])
             && self.members.values().chain([&self.address]).chain(&self.peer_address).all(is_loopback);
-        self.raft.drill || std::env::var_os("RAFT_DEVELOPMENT").is_some() || is_alone_on_loopback
+        self.raft.drill || is_development() || is_alone_on_loopback
     }
 
     fn load_public_certificate(&self, values: &mut Values) {
@@ -391,7 +391,9 @@ impl From<&Settings> for Listen {
         listen.restores = settings.restore.is_some() && !settings.join && !settings.raft.drill;
         listen.init = Some(InitSettings {
             members: settings.initial_members().map_err(|error| error.to_string()),
-            restore: settings.restore.clone(),
+            join: settings.join,
+            witness: settings.witness,
+            has_restore: settings.restore.is_some(),
             // A witness may lack the credentials.
             backup_to: settings.raft.backup_to.clone().filter(|_| !settings.witness),
             data: settings.data.clone(),
@@ -409,6 +411,11 @@ impl From<&Settings> for Listen {
             None => listen,
         }
     }
+}
+
+/// Returns whether `raftctl dev` has started this process.
+fn is_development() -> bool {
+    std::env::var_os("RAFT_DEVELOPMENT").is_some()
 }
 
 fn raft(values: &mut Values) -> Config {

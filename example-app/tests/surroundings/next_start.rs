@@ -93,7 +93,7 @@ fn a_node_that_waits_because_of_join_logs_how_to_create_a_cluster() {
         let mut cluster = cluster(2);
         cluster.flags.extend(["--join".to_owned(), format!("--self-repair={self_repair}")]);
         cluster.start(1);
-        cluster.wait_for_log(1, "start its first members once with `join = false`");
+        cluster.wait_for_log(1, "create it with `raftctl init`");
     }
 }
 

@@ -552,6 +552,7 @@ impl Consensus {
             unreachable: self.peers.unreachable(),
             refusal: self.peers.rejections.refusal(&self.raft),
             is_disk_replaced: self.peers.rejections.is_disk_replaced(self.raft.id()),
+            refused_by: self.peers.rejections.refused_by(),
             addresses: self.peers.addresses(&self.raft),
             replication_error: self
                 .damage_error()

@@ -1,8 +1,10 @@
 //! The recommended defaults. The package `docs` runs programs that read their settings with them.
 
-use raft_service::{Defaults, Service};
+use std::fs::File;
 
-use crate::support::{Counters, FRAMEWORKS, connect, exchange, settings, try_settings};
+use raft_service::{Consistency, Defaults, Service};
+
+use crate::support::{Counters, FRAMEWORKS, Single, connect, exchange, settings, try_settings};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_routes_are_closed_until_the_program_opens_them() {
@@ -27,6 +29,21 @@ async fn the_client_routes_are_closed_until_the_program_opens_them() {
         assert_eq!(post(("/add", "a")), 200);
         raft.node().shutdown().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drill_does_not_contact_the_nodes_that_have_saved_its_backup() {
+    let (node, directory) = (Single::start(&[]).await, tempfile::tempdir().unwrap());
+    let file = directory.path().join("backup").display().to_string();
+    let backup = node.raft.node().backup(Consistency::Linearizable).await.unwrap();
+    backup.write_to(node.raft.settings().cluster_id, &mut File::create(&file).unwrap()).unwrap();
+    let members = format!("1={},2=127.0.0.1:2", node.address);
+    let drill = |cluster_id| {
+        let own = [("node_id", "2"), ("cluster_id", cluster_id), ("members", &members), ("restore", &file)];
+        try_settings(directory.path(), &[&own[..], &[("join", "auto"), ("drill", "true")]].concat())
+    };
+    assert!(drill("1").unwrap_err().contains("pass a new `cluster_id`"));
+    assert!(!drill("2").unwrap().join);
 }
 
 #[test]

@@ -20,12 +20,13 @@ const HEALTH_ROUTES: [&str; 2] = ["/livez", "/readyz"];
 
 /// The routes of this framework that change the cluster. They have their own guards, but the guard of the
 /// server rejects a request first, and must name the right role.
-const CONTROL_ROUTES: [&str; 14] = [
+const CONTROL_ROUTES: [&str; 15] = [
     "/raft/v1/members",
     "/raft/v1/size",
     "/raft/v1/leader",
     "/raft/v1/skip",
     "/raft/v1/snapshot",
+    "/raft/v1/init",
     "/raft/v1/purge",
     "/raft/v1/outboxes/events",
     "/raft/v1/outboxes/skip",

@@ -31,7 +31,9 @@ use super::{
 pub struct InitSettings {
     /// The initial members, or why the settings have none.
     pub members: Result<Membership, String>,
-    pub restore: Option<PathBuf>,
+    pub join: bool,
+    pub witness: bool,
+    pub has_restore: bool,
     pub(crate) backup_to: Option<String>,
     pub(crate) data: PathBuf,
 }

@@ -3,12 +3,14 @@
 
 use std::{fs, io, path::PathBuf};
 
-use raft_actor::backup::BackupReader;
+use raft_actor::{backup::BackupReader, types::NodeId};
 
 use super::{
     Settings, Values,
     check::{has_log, has_snapshot},
+    is_development,
 };
+use crate::backups::fetch::read_header;
 
 impl Settings {
     /// A program can keep its log in the data directory itself, and a log ignores only hidden files.
@@ -43,13 +45,30 @@ impl Settings {
                  restore a backup into an empty directory; if release 0.1.4 has run a drill here, create the \
                  empty file {file}"
             )),
-            _ if self.raft.drill && self.join && !values.is_join_auto && !has_data => values.report(format!(
+            _ if !self.raft.drill || !self.join || has_data => {}
+            _ if values.is_join_auto && self.lists_original_nodes() => values.report(
+                "drill: `cluster_id` and `members` name nodes of the cluster that has saved the backup; \
+                 pass a new `cluster_id`, and only the drill's nodes in `members`",
+            ),
+            _ if !values.is_join_auto => values.report(format!(
                 "drill: with `join`, this node could become a member of production; pass --join=false, a new \
                  `cluster_id`, and only the drill's nodes in `members`; to add a node to a running drill, \
                  create the empty file {file}"
             )),
             _ => {}
         }
+    }
+
+    /// Returns whether this node would connect to the cluster that has saved its backup.
+    fn lists_original_nodes(&self) -> bool {
+        let peers = Vec::from_iter(self.members.iter().filter(|(node, _)| **node != self.node_id));
+        let backup = self.restore.as_ref().filter(|_| !peers.is_empty() && !is_development());
+        backup.and_then(|it| read_header(it).ok()).is_some_and(|(header, _)| {
+            let is_original = |(node, address): &(&NodeId, &String)| {
+                header.snapshot.membership.address(**node) == Some(address)
+            };
+            header.cluster_id == self.cluster_id && peers.iter().any(is_original)
+        })
     }
 
     /// Recognizes the command with which release 0.1.4 has begun a drill. It has left no marker.

@@ -17,6 +17,7 @@ use raft_actor::{
 use super::{
     Settings, Sources,
     check::{check_data, check_trace},
+    is_development,
     values::Origin,
 };
 use crate::common::next_start::{NextStart, Outlook};
@@ -50,12 +51,13 @@ pub(super) struct Started {
 
 impl Started {
     pub(super) fn with(settings: &Settings) -> Started {
+        let origin = ORIGINS.lock().unwrap_or_else(PoisonError::into_inner).get(&settings.data).cloned();
         Started {
-            origin: ORIGINS.lock().unwrap_or_else(PoisonError::into_inner).get(&settings.data).cloned(),
             ids: (settings.cluster_id, settings.node_id),
             data: settings.data.clone(),
             uses_data: check_data(&settings.data).is_ok(),
-            lacks_join: lacks_join(settings),
+            lacks_join: lacks_join(settings, origin.as_ref().is_some_and(|it| it.is_join_auto)),
+            origin,
             is_witness: settings.witness,
             last: Mutex::default(),
         }
@@ -67,7 +69,7 @@ impl Started {
         let mut outlook = Outlook { obstacles: Vec::from_iter(obstacle), notices: Vec::new() };
         // A program may delete a file that it generates at each start.
         let exists = || edited.and_then(|it| it.file.as_ref()?.try_exists().ok()) != Some(false);
-        match edited.map_or(Ok(self.lacks_join), |origin| self.read_again(origin).map(|it| lacks_join(&it))) {
+        match edited.map_or(Ok(self.lacks_join), |origin| self.read_again(origin)) {
             Ok(false) => {}
             Ok(true) => outlook.notices.push((ProblemKind::JoinIsOff, JOIN_IS_OFF.to_owned())),
             Err(problems) if content.is_none() && exists() => outlook.obstacles.extend(problems),
@@ -81,9 +83,9 @@ impl Started {
         outlook
     }
 
-    /// Only the program can check the values of its own settings.
-    /// Shares and DNS can hang, so this omits them.
-    fn read_again(&self, origin: &Origin) -> Result<Settings, Vec<String>> {
+    /// Returns whether the edited settings lack `join`. Only the program can check the values of its own
+    /// settings. Shares and DNS can hang, so this omits them.
+    fn read_again(&self, origin: &Origin) -> Result<bool, Vec<String>> {
         let mut values = sources(origin).read(&origin.definitions).map_err(|error| error.problems)?;
         values.origin = None;
         let next = Settings::read(&mut values);
@@ -104,7 +106,11 @@ impl Started {
         if values.problems.is_empty() {
             values.problems = failed;
         }
-        if values.problems.is_empty() { Ok(next) } else { Err(values.problems) }
+        if values.problems.is_empty() {
+            Ok(lacks_join(&next, values.is_join_auto))
+        } else {
+            Err(values.problems)
+        }
     }
 }
 
@@ -128,6 +134,7 @@ fn sources(Origin { file, environment, flags, .. }: &Origin) -> Sources {
     Sources { file: file.clone(), environment: environment.clone(), flags: flags.clone() }
 }
 
-fn lacks_join(settings: &Settings) -> bool {
-    settings.raft.self_repair && !settings.join && !settings.is_trial()
+fn lacks_join(settings: &Settings, is_auto: bool) -> bool {
+    let is_trial = is_auto || settings.raft.drill || is_development();
+    settings.raft.self_repair && !settings.join && !is_trial
 }

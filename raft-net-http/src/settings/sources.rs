@@ -66,7 +66,8 @@ impl Sources {
         let (content, Sources { file, mut environment, flags }) = (self.read_file()?, self.clone());
         let mut values = Values::new(self.merge(content.clone(), definitions), definitions, kept);
         environment.retain(|name, _| name.starts_with("RAFT_"));
-        values.origin = Some(Origin { file, environment, flags, definitions: definitions.to_vec(), content });
+        let definitions: Vec<Definition> = definitions.to_vec();
+        values.origin = Some(Origin { file, environment, flags, definitions, content, is_join_auto: false });
         Ok(values)
     }
 

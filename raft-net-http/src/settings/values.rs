@@ -63,6 +63,7 @@ pub(super) struct Origin {
     pub(super) definitions: Vec<Definition>,
     /// The values that the file had.
     pub(super) content: HashMap<String, Value>,
+    pub(super) is_join_auto: bool,
 }
 
 impl Values {

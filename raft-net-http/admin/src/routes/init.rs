@@ -142,19 +142,7 @@ impl Nodes {
         let mut members: Membership = self.members.clone();
         for node in self.members.nodes() {
             let candidacy: &Candidacy = self.responses[&node].as_ref().map_err(|it| self.silence(it))?;
-            if !candidacy.members.as_ref().is_ok_and(|it| has_same_roles(it, &self.members)) {
-                return Err(refuse(format!(
-                    "nodes {} and {node} differ in `members`, `witnesses` or `priorities`; use the same \
-                     lists on all initial members",
-                    self.own
-                )));
-            }
-            if candidacy.has_restore_setting && request.restore.is_none() {
-                return Err(refuse(format!(
-                    "node {node} has the setting `restore`; pass that backup with --restore, or remove \
-                     the setting"
-                )));
-            }
+            self.check_member(node, candidacy, request).map_err(refuse)?;
             members = members.with_incarnation(node, candidacy.incarnation);
         }
         let full_members = members.nodes().filter(|node| !members.is_witness(*node));
@@ -162,6 +150,32 @@ impl Nodes {
         let founder: NodeId = founder.ok_or_else(|| refuse("`members` has only witnesses"))?;
         self.check_consent(request, self.chosen(founder)?)?;
         Ok((founder, members))
+    }
+
+    fn check_member(&self, node: NodeId, it: &Candidacy, request: &Creation) -> Result<(), String> {
+        // A rejection by an initial member is outdated, because that one is empty now.
+        if let Some(other) = it.refused_by.filter(|other| !self.members.contains(*other)) {
+            Err(format!(
+                "node {other} has the data of an earlier cluster, and rejects node {node}, so check that the \
+                 nodes use the right data directories; to replace that cluster, stop its nodes, restart the \
+                 empty ones, and repeat this command"
+            ))
+        } else if !it.members.as_ref().is_ok_and(|members| has_same_roles(members, &self.members)) {
+            Err(format!(
+                "nodes {} and {node} differ in `members`, `witnesses` or `priorities`; send this command to \
+                 an initial member, and use the same lists on all of those",
+                self.own
+            ))
+        } else if it.witness != self.members.is_witness(node) {
+            Err(format!("node {node} must have the setting `witness` exactly if `witnesses` contains it"))
+        } else if it.has_restore && request.restore.is_none() {
+            Err(format!(
+                "node {node} has the setting `restore`; pass that backup with --restore, or remove the \
+                 setting"
+            ))
+        } else {
+            Ok(())
+        }
     }
 
     fn silence(&self, error: &ApiError) -> ApiError {
@@ -211,10 +225,11 @@ impl Nodes {
         let genesis = self.candidacies().filter_map(|(_, it)| it.history).max().map(|(_, genesis)| genesis);
         match genesis.zip(self.chosen(holder)?) {
             Some((genesis, chosen)) if has_begun_with(genesis, &chosen.snapshot) => Ok(Some(holder)),
-            _ => Err(refuse(
+            _ => Err(refuse(format!(
                 "the cluster exists, and has not begun with this backup; to replace its data, stop all \
-                 nodes, empty their data directories, start them, and repeat this command",
-            )),
+                 nodes, empty their data directories, start them{}, and repeat this command",
+                if self.candidacies().all(|(_, it)| it.join) { "" } else { " with --join=true" }
+            ))),
         }
     }
 

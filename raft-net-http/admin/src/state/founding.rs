@@ -1,12 +1,20 @@
 //! This node's part in the creation of a cluster. The [route](crate::routes::init) coordinates the nodes.
 
-use std::{fs, path::PathBuf, sync::Arc};
+use std::{fs, path::PathBuf, sync::Arc, time::Duration};
 
-use raft_actor::{internal::has_history, membership::Membership, node::AnyNode, types::LogId};
+use raft_actor::{
+    internal::has_history,
+    membership::Membership,
+    node::AnyNode,
+    types::{LogId, NodeId},
+};
 use raft_actor_protocol::{ApiError, error::ErrorKind};
 use raft_net_http::internal::{Chosen, InitSettings, LastSaved};
 use serde::{Deserialize, Serialize};
-use tokio::task::spawn_blocking;
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep},
+};
 
 use super::process::Process;
 
@@ -15,7 +23,11 @@ use super::process::Process;
 pub(crate) struct Candidacy {
     /// The initial members in its settings, or why it has none.
     pub(crate) members: Result<Membership, String>,
-    pub(crate) has_restore_setting: bool,
+    pub(crate) join: bool,
+    pub(crate) witness: bool,
+    pub(crate) has_restore: bool,
+    /// A node with data that has rejected this one.
+    pub(crate) refused_by: Option<NodeId>,
     pub(crate) incarnation: u64,
     /// The end of its log and its genesis, unless it is empty.
     pub(crate) history: Option<(LogId, u64)>,
@@ -34,10 +46,17 @@ pub(crate) struct Founding {
 impl Process {
     pub(crate) async fn candidacy(&self, backup: Option<String>) -> Result<Candidacy, ApiError> {
         let (node, settings) = self.founder()?;
+        // An existing cluster needs a moment to reach a node that has just started without its data.
+        let contact_time: Duration = self.longest(|config| config.election_timeout_max).saturating_mul(2);
+        sleep(contact_time.saturating_sub(self.serving_since.get().map_or(Duration::ZERO, Instant::elapsed)))
+            .await;
         let status = node.status().await;
         let history = has_history(&status).then(|| (status.last_log_id, status.membership.genesis()));
         let read = spawn_blocking(move || Candidacy {
-            has_restore_setting: settings.restore.is_some(),
+            join: settings.join,
+            witness: settings.witness,
+            has_restore: settings.has_restore,
+            refused_by: status.refused_by,
             incarnation: status.incarnation,
             history,
             last_saved: if history.is_none() { settings.last_saved() } else { Ok(None) },

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, Once, PoisonError},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
     time::Duration,
 };
 
@@ -18,7 +18,7 @@ use raft_actor::{
 };
 use raft_actor_protocol::{ApiError, NodeStatus, error::ErrorKind, events::ChangeEvent};
 use raft_net_http::{Endpoint, Nodes, Resources};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{alarms::Alarms, clock::now, history::History, local::LocalNode};
 
@@ -37,8 +37,9 @@ pub(crate) struct Process {
     pub(crate) resources: Resources,
     histories: Mutex<BTreeMap<GroupId, Arc<History>>>,
     startup_repairs: Arc<History>,
-    recording: Once,
-    pub(crate) client_address: std::sync::OnceLock<crate::ClientAddress>,
+    /// When the server has mounted the routes.
+    pub(super) serving_since: OnceLock<Instant>,
+    pub(crate) client_address: OnceLock<crate::ClientAddress>,
 }
 
 impl Process {
@@ -53,7 +54,7 @@ impl Process {
             resources: endpoint.resources(),
             histories: Mutex::default(),
             startup_repairs: Arc::default(),
-            recording: Once::new(),
+            serving_since: OnceLock::new(),
             client_address: Default::default(),
         }
     }
@@ -82,7 +83,7 @@ impl Process {
         self.longest(|config| config.request_timeout).saturating_mul(3).max(CHANGE_TIMEOUT_MIN)
     }
 
-    fn longest(&self, setting: fn(&Config) -> Duration) -> Duration {
+    pub(super) fn longest(&self, setting: fn(&Config) -> Duration) -> Duration {
         self.nodes
             .all()
             .values()
@@ -199,6 +200,8 @@ impl Process {
                 sleep(DISCOVER_EVERY).await;
             }
         };
-        self.recording.call_once(|| drop(rt::spawn(record)));
+        if self.serving_since.set(Instant::now()).is_ok() {
+            rt::spawn(record);
+        }
     }
 }

@@ -122,6 +122,10 @@ impl Rejections {
         raft.has_yielded() || (has_evidence && !raft.standing().has_history)
     }
 
+    pub(crate) fn refused_by(&self) -> Option<NodeId> {
+        self.received.as_ref().map(|received| received.from)
+    }
+
     pub(crate) fn is_disk_replaced(&self, node: NodeId) -> bool {
         self.received.as_ref().is_some_and(|it| it.reason == IdentityMismatch::ReplacedDisk { node })
     }
