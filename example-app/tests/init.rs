@@ -103,6 +103,9 @@ fn a_later_member_with_the_data_prevents_a_second_cluster() {
             repeat(&cluster, &format!("member add {node} {}{role}", cluster.address(node)));
             cluster.wait_until_caught_up(node, TIMEOUT);
         }
+        // The others have noticed the outage, so no message of theirs is under way.
+        (1..=initial).for_each(|node| cluster.kill(node));
+        thread::sleep(Duration::from_secs(4));
         wipe(&mut cluster, &Vec::from_iter(1..=initial));
         let output = init(&cluster);
         assert!(output.contains(words) || output.contains("an earlier cluster"), "{output}");

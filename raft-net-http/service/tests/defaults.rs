@@ -42,7 +42,7 @@ async fn a_drill_does_not_contact_the_nodes_that_have_saved_its_backup() {
         let own = [("node_id", "2"), ("cluster_id", cluster_id), ("members", &members), ("restore", &file)];
         try_settings(directory.path(), &[&own[..], &[("join", "auto"), ("drill", "true")]].concat())
     };
-    assert!(drill("1").unwrap_err().contains("pass a new `cluster_id`"));
+    assert!(drill("1").unwrap_err().contains("may name nodes of production"));
     assert!(!drill("2").unwrap().join);
 }
 
@@ -54,7 +54,8 @@ fn only_a_trial_creates_itself() {
     };
     let three = ("members", "1=127.0.0.1:1,2=127.0.0.1:2,3=127.0.0.1:3");
     assert!(!joins(&[]) && !joins(&[("address", "localhost:1")]) && !joins(&[("address", "[::1]:1")]));
-    assert!(!joins(&[three, ("drill", "true")]));
+    assert!(!joins(&[("members", "1=node1:1"), ("drill", "true")]));
+    assert!(try_settings(directory.path(), &[("join", "auto"), ("drill", "true"), three]).is_err());
     assert!(joins(&[three]));
     assert!(joins(&[("members", "2=127.0.0.1:2")]));
     assert!(joins(&[("members", "1=node1:1")]));

@@ -46,9 +46,9 @@ impl Settings {
                  empty file {file}"
             )),
             _ if !self.raft.drill || !self.join || has_data => {}
-            _ if values.is_join_auto && self.lists_original_nodes() => values.report(
-                "drill: `cluster_id` and `members` name nodes of the cluster that has saved the backup; \
-                 pass a new `cluster_id`, and only the drill's nodes in `members`",
+            _ if values.is_join_auto && self.may_list_production() => values.report(
+                "drill: `members` may name nodes of production; pass a backup in `restore`, a new \
+                 `cluster_id`, and only the drill's nodes in `members`",
             ),
             _ if !values.is_join_auto => values.report(format!(
                 "drill: with `join`, this node could become a member of production; pass --join=false, a new \
@@ -59,15 +59,20 @@ impl Settings {
         }
     }
 
-    /// Returns whether this node would connect to the cluster that has saved its backup.
-    fn lists_original_nodes(&self) -> bool {
+    /// Returns whether this node has peers, and no backup shows that they differ from those of its cluster.
+    fn may_list_production(&self) -> bool {
         let peers = Vec::from_iter(self.members.iter().filter(|(node, _)| **node != self.node_id));
-        let backup = self.restore.as_ref().filter(|_| !peers.is_empty() && !is_development());
-        backup.and_then(|it| read_header(it).ok()).is_some_and(|(header, _)| {
-            let is_original = |(node, address): &(&NodeId, &String)| {
-                header.snapshot.membership.address(**node) == Some(address)
-            };
-            header.cluster_id == self.cluster_id && peers.iter().any(is_original)
+        if peers.is_empty() || is_development() {
+            return false;
+        }
+        // The start reports a backup that it can't read.
+        self.restore.as_ref().is_none_or(|backup| {
+            read_header(backup).is_ok_and(|(header, _)| {
+                let is_original = |(node, address): &(&NodeId, &String)| {
+                    header.snapshot.membership.address(**node) == Some(address)
+                };
+                header.cluster_id == self.cluster_id && peers.iter().any(is_original)
+            })
         })
     }
 

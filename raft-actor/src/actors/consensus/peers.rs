@@ -264,7 +264,9 @@ impl Peers {
             // The core excuses this disk, but its operator needs the reason.
             self.send_rejection(node, Some(disk), IdentityMismatch::ReplacedDisk { node }, raft, now);
         }
-        if is_reachable.is_none() && raft.standing().is_empty {
+        let may_form_cluster =
+            || raft.standing().is_empty || (raft.standing().can_found_cluster && raft.is_main_group());
+        if is_reachable.is_none() && may_form_cluster() {
             // A stranger may belong to the cluster that this node has forgotten.
             self.announce_address(node, raft);
         }
