@@ -68,6 +68,7 @@ fn no_second_cluster_forms(subcommand: &'static str) {
     cluster.start(3);
     cluster.wait_for_log(3, "is ready at");
     assert_eq!(get(&cluster, 3, "/readyz").0, 503);
+    fails_with(&cluster, 3, "raftctl init");
     let init = |node| crate::health::raftctl(&cluster, node, "init");
     let mut both =
         thread::scope(|scope| [2, 3].map(|it| scope.spawn(move || init(it))).map(|it| it.join().unwrap()));
@@ -83,7 +84,7 @@ fn no_second_cluster_forms(subcommand: &'static str) {
     wipe(&mut cluster, &[1, 2]);
     refusal(&cluster, "init", "the cluster exists, but accepts no writes");
     wipe(&mut cluster, &[3]);
-    fails_with(&cluster, 3, "raftctl init");
+    assert_eq!(crate::health::raftctl(&cluster, 3, "health").0, 10);
     // Node 3 has rejected the other two, but that no longer counts.
     assert_eq!(raftctl(&cluster, "init").unwrap(), CREATED);
 }
