@@ -110,6 +110,9 @@ pub struct Config {
     /// followers that are slightly behind. Fewer stay if they are larger than `snapshot_bytes`, or if the
     /// disk is short of space. Default: 10,000.
     pub trailing_entries: u64,
+    /// Take a snapshot before the first command, and then compact the first log entry. No later build, setting
+    /// or new node then changes the initial state. Use the same value on every node. Default: false.
+    pub initial_snapshot: bool,
     /// Maximum size of the snapshot data in one message, in bytes. At least 1. Default: 1 MiB.
     pub snapshot_chunk_bytes: u64,
     /// Maximum number of snapshot bytes that a node sends per second. The groups of a process share this
@@ -153,6 +156,13 @@ pub struct Config {
     pub backup_interval: Duration,
     /// Number of intervals whose scheduled backups stay. At least 1. Default: 7.
     pub backup_keep: u64,
+    /// Let the server of `raft-net-http` also save the log in `backup_to`, so that `replay` can return to any
+    /// moment since the oldest backup. Nodes with several groups or shards ignore this. Use the same value on
+    /// every node. Default: false.
+    pub log_archive: bool,
+    /// How long an applied entry waits before the node saves it in the log archive, in whole seconds.
+    /// Default: 50 s.
+    pub archive_interval: Duration,
     /// Run as a copy of a cluster, for example to try a backup. The node delivers no outbox, runs no leader
     /// task, and saves no scheduled backup. It ignores `self_repair` and `voters`, so that it joins no other
     /// cluster. Use the same value on every node. Default: false.
@@ -204,6 +214,7 @@ impl Default for Config {
             snapshot_entries: 100_000,
             snapshot_bytes: 256 << 20,
             trailing_entries: 10_000,
+            initial_snapshot: false,
             snapshot_chunk_bytes: 1 << 20,
             snapshot_bytes_per_second: 0,
             scrub_bytes_per_second: 4 << 20,
@@ -217,6 +228,8 @@ impl Default for Config {
             backup_to: None,
             backup_interval: Duration::from_secs(86_400),
             backup_keep: 7,
+            log_archive: false,
+            archive_interval: Duration::from_secs(50),
             drill: false,
             idempotency_key_lifetime: None,
             idempotency_keys_max: None,
@@ -253,7 +266,7 @@ impl Config {
     #[doc(hidden)]
     pub fn common_settings(&self) -> BTreeMap<String, String> {
         let (saves, seconds) = (self.backup_to.is_some(), |it: Duration| format!("{}s", it.as_secs()));
-        let all: [(&str, bool, String); 12] = [
+        let all: [(&str, bool, String); 14] = [
             ("self_repair", true, self.self_repair.to_string()),
             ("voters", true, self.voters.to_string()),
             ("voters_return", self.voters > 0, self.voters_return.to_string()),
@@ -263,11 +276,19 @@ impl Config {
             ("command_bytes_max", true, self.command_bytes_max.to_string()),
             ("digest_interval_ms", true, self.digest_interval.as_millis().to_string()),
             ("client_routes", true, (self.client_routes != Some(false)).to_string()),
+            ("initial_snapshot", true, self.initial_snapshot.to_string()),
+            ("log_archive", saves, self.log_archive.to_string()),
             ("backup_interval", saves, seconds(self.backup_interval)),
             ("backup_keep", saves, self.backup_keep.to_string()),
             ("backup_holds_outboxes", saves, self.backup_holds_outboxes.to_string()),
         ];
         all.into_iter().filter(|it| it.1).map(|(name, _, value)| (name.to_owned(), value)).collect()
+    }
+
+    /// This is public only for `raft-net-http`.
+    #[doc(hidden)]
+    pub fn archives_log(&self) -> bool {
+        self.log_archive && self.backup_to.is_some() && !self.drill
     }
 
     pub(crate) fn skips_panics(&self) -> bool {
@@ -328,18 +349,27 @@ impl Config {
         rule(self.snapshot_entries > 0, "snapshot_entries must be at least 1");
         rule(self.snapshot_bytes > 0, "snapshot_bytes must be at least 1");
         rule(self.snapshot_chunk_bytes > 0, "snapshot_chunk_bytes must be at least 1");
-        rule(
-            self.backup_interval.as_secs() > 0 && self.backup_interval.subsec_nanos() == 0,
-            "backup_interval must be a whole number of seconds, and at least one",
-        );
         rule(self.voters == 0 || self.self_repair, "voters needs self_repair");
         rule(
             self.voters == 0 || self.voter_timeout >= self.election_timeout_max,
             "voter_timeout must be at least election_timeout_max",
         );
-        rule(self.backup_keep > 0, "backup_keep must be at least 1");
+        self.check_backups(&mut rule);
         self.check_keys(&mut rule);
         if problems.is_empty() { Ok(()) } else { Err(ConfigError { problems }) }
+    }
+
+    fn check_backups(&self, rule: &mut dyn FnMut(bool, &str)) {
+        let is_whole = |interval: Duration| interval.as_secs() > 0 && interval.subsec_nanos() == 0;
+        rule(
+            is_whole(self.backup_interval),
+            "backup_interval must be a whole number of seconds, and at least one",
+        );
+        rule(self.backup_keep > 0, "backup_keep must be at least 1");
+        rule(
+            is_whole(self.archive_interval),
+            "archive_interval must be a whole number of seconds, and at least one",
+        );
     }
 
     fn check_keys(&self, rule: &mut dyn FnMut(bool, &str)) {

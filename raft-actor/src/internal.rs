@@ -9,6 +9,7 @@ use std::{
 pub use crate::{
     error::{shortage::is_shortage, wording::*},
     node::{
+        archive::AppliedEntries,
         creation::{has_begun_with, has_history},
         survey::{ReplicaContents, StoredReplica},
     },

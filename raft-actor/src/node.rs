@@ -47,6 +47,7 @@ use crate::{
 
 mod admission;
 mod any;
+pub(crate) mod archive;
 mod builder;
 pub(crate) mod creation;
 mod database;
@@ -183,6 +184,7 @@ pub(crate) struct Shared {
     outboxes: outbox::Registry,
     key_refusals: keys::Refusals,
     failures: retry::Failures,
+    archive: archive::ArchiveSignals,
     deadline_meter: Arc<DeadlineMeter>,
     pub(crate) turns: Arc<TurnSignals>,
     founder: creation::Founder,

@@ -208,6 +208,8 @@ pub fn show_input(node: NodeId, input: &Input) -> Option<String> {
         Input::LogRead { entries, .. } => format!("has read {}", show_entries(entries)),
         Input::PeerDisconnected { peer } => format!("cannot reach n{peer}"),
         Input::PeerExited { peer } => format!("notices that n{peer} is gone"),
+        Input::Archived { through } => format!("has archived its log through {through}"),
+        Input::LogSize { bytes } => format!("learns that its log takes {bytes} bytes"),
         Input::DropTrailing { through } => format!("is asked to purge its log through {through}"),
         Input::TakeSnapshot => "is asked for a snapshot".to_owned(),
         Input::SnapshotTaken { snapshot } => format!("has taken {}", show_snapshot(snapshot)),

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     cause::Cause,
     comparison::{Comparison, DigestValue, Divergence, StateDigest},
-    evidence::{Alarm, Evidence, Impact, ShardLayout},
+    evidence::{Alarm, ArchiveStatus, Evidence, Impact, ShardLayout},
     group_health::GroupHealth,
     health::Health,
 };

@@ -1,8 +1,9 @@
-//! Scheduled backups.
+//! Scheduled backups, and the log archive beside them.
 //!
 //! Each node runs the schedule on a thread of its own, which may block for as long as the destination wants.
 //! The files at the destination tell a node whether a backup is due.
 
+pub(crate) mod archive;
 mod attempt;
 #[cfg(feature = "s3")]
 mod bucket;

@@ -7,7 +7,10 @@ pub use crate::{
         key::{KeyHeader, content_hash, fingerprint, submit_keyed, submit_keyed_to_shard},
         whole_floats::WholeFloats,
     },
-    backups::init::{Chosen, InitSettings, LastSaved},
+    backups::{
+        archive::reader::{Archive, Heads, Start, parse_time},
+        init::{Chosen, InitSettings, LastSaved},
+    },
     common::{
         body_hash::BodyHash,
         head::{get_or_head, head_of_stream},

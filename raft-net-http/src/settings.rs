@@ -389,6 +389,7 @@ impl From<&Settings> for Listen {
         }
         listen.next_start = Some(Arc::new(next_start::Started::with(settings)));
         listen.restores = settings.restore.is_some() && !settings.join && !settings.raft.drill;
+        listen.drill_alarm = settings.drill_alarm();
         listen.init = Some(InitSettings {
             members: settings.initial_members().map_err(|error| error.to_string()),
             join: settings.join,

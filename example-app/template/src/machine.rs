@@ -30,6 +30,7 @@ pub(crate) struct State {
     /// The end and the seat of each hold that has no ticket yet.
     deadlines: BTreeSet<(ClusterTime, String)>,
     tickets: u64,
+    last_ticket: u64,
     events: Outbox<Event>,
 }
 
@@ -129,12 +130,12 @@ impl State {
         if let Some(ticket) = held.ticket {
             return Output::Sold { ticket };
         }
-        let ticket = self.tickets + 1;
+        let ticket = self.last_ticket + 1;
         // The push comes first, so that a full outbox leaves the state unchanged.
         if self.events.push(at, Event::Sold { ticket, seat: seat.clone(), user }).is_err() {
             return Output::TryLater;
         }
-        self.tickets = ticket;
+        (self.tickets, self.last_ticket) = (self.tickets + 1, ticket);
         held.ticket = Some(ticket);
         self.deadlines.remove(&(held.expires, seat));
         Output::Sold { ticket }
@@ -157,6 +158,11 @@ impl StateMachine for State {
     // After this output, a retry with the same idempotency key runs the command again.
     fn is_retryable(output: &Output) -> bool {
         *output == Output::TryLater
+    }
+
+    // A restore forgets the latest sales, but their buyers and the webhook have seen those numbers.
+    fn raise_counters(&mut self, floor: u64) {
+        self.last_ticket = self.last_ticket.max(floor);
     }
 
     fn next_deadline(&self) -> Option<ClusterTime> {

@@ -36,10 +36,11 @@ use self::{
 use super::messages::{ConnectionChange, ToApplier, ToConsensus, ToElectionTimer, ToLogStore, ToSnapshotter};
 use crate::{
     config::Config,
-    core::{Effects, Input, LogReader, Raft},
-    entry::SnapshotMeta,
+    core::{Effects, Input, LogReader, Raft, Unarchived},
+    entry::{Entries, SnapshotMeta},
     error::{ReadError, SnapshotError, WriteError},
     events::EventKind,
+    membership::Membership,
     message::{Envelope, Message},
     meters::Meters,
     observer::Observer,
@@ -229,6 +230,9 @@ impl Consensus {
             ToConsensus::Found { input, refusal } => self.found_cluster(*input, refusal),
             ToConsensus::TakeSnapshot { reply } => inputs.push(clients.take_snapshot(reply)),
             ToConsensus::Digest { time, reply } => reports.digests.request(time, reply, now),
+            ToConsensus::ReadApplied { after, bytes_max, range, entries } => {
+                self.read_applied(after, bytes_max, range, entries);
+            }
             // The caller may have stopped waiting. That is not an error.
             ToConsensus::Status(reply) => drop(reply.send(self.status(now))),
             ToConsensus::Meters(reply) => drop(reply.send(self.meters())),
@@ -389,6 +393,22 @@ impl Consensus {
         }
         self.reports.storage.set_unreadable(self.raft.id(), Some(reason));
         self.inputs.push(Input::LogUnreadable { reader, index });
+    }
+
+    /// The request reaches the log store before any purge of these entries.
+    fn read_applied(
+        &self,
+        after: LogIndex,
+        bytes_max: u64,
+        range: oneshot::Sender<(Unarchived, Membership)>,
+        reply: oneshot::Sender<Result<Entries, String>>,
+    ) {
+        let Some(found) = self.raft.unarchived(after) else { return };
+        let (first, last) = (found.previous.index.next(), found.last);
+        if first <= last {
+            self.actors.log_store.send(ToLogStore::Replay { first, last, bytes_max, reply });
+        }
+        let _ = range.send((found, self.raft.membership().clone()));
     }
 
     fn found_cluster(&mut self, input: Input, refusal: oneshot::Sender<String>) {

@@ -17,12 +17,12 @@ pub(crate) use self::{
 };
 use super::expected_disk::ExpectedDisk;
 use crate::{
-    core::{Input, LogReader},
+    core::{Input, LogReader, Unarchived},
     entry::{Entries, LogWrite, SnapshotMeta, SnapshotView},
     error::{DigestError, SnapshotError},
     events::Subscriber,
     membership::{
-        ChangeError, MembershipChange, TransferError,
+        ChangeError, Membership, MembershipChange, TransferError,
         decision::{ApplyFailure, Decision},
     },
     message::{Envelope, IdentityMismatch, Message},
@@ -82,6 +82,13 @@ pub(crate) enum ToConsensus {
     Digest {
         time: ClusterTime,
         reply: DigestReply,
+    },
+    /// Read applied entries for the archive. A reply that would be empty is dropped.
+    ReadApplied {
+        after: LogIndex,
+        bytes_max: u64,
+        range: oneshot::Sender<(Unarchived, Membership)>,
+        entries: oneshot::Sender<Result<Entries, String>>,
     },
     Status(oneshot::Sender<Status>),
     Meters(oneshot::Sender<Meters>),
@@ -220,7 +227,7 @@ pub(crate) enum ToLogStore {
         /// The maximum total size of the entries. The first entry is returned even if it is larger.
         bytes_max: u64,
     },
-    /// Like `Read`, for the applier while it rebuilds its state.
+    /// Like `Read`, for the archive, and for the applier while it rebuilds its state.
     Replay {
         first: LogIndex,
         last: LogIndex,

@@ -241,6 +241,12 @@ pub enum Input {
     /// The entries up to this one must leave the log as soon as a snapshot covers them.
     #[doc(hidden)]
     DropTrailing { through: LogIndex },
+    /// The log archive has the entries up to this one.
+    #[doc(hidden)]
+    Archived { through: LogIndex },
+    /// The files of the log take this much space. Only a node with an archive reports it.
+    #[doc(hidden)]
+    LogSize { bytes: u64 },
     /// This leader is about to stop, and has found no successor.
     #[doc(hidden)]
     StepDown,

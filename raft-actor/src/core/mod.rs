@@ -87,7 +87,9 @@ mod interface;
 mod protocol;
 mod raft;
 
-pub(crate) use self::protocol::{Contradiction, Obstacle, TICK, counter_floor, first_term};
+pub(crate) use self::protocol::{
+    ApplicationPart, Contradiction, Obstacle, TICK, Unarchived, counter_floor, first_term,
+};
 pub use self::{
     interface::{Effect, Effects, Input, LogReader},
     protocol::TERM_JUMP_MAX,

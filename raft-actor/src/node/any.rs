@@ -5,7 +5,11 @@ use std::{marker::PhantomData, path::PathBuf, sync::Arc};
 use async_trait::async_trait;
 use tokio::sync::oneshot;
 
-use super::{Consistency, Node, ShutdownOutcome, creation, outbox, purge};
+use super::{
+    Consistency, Node, ShutdownOutcome,
+    archive::{self, AppliedEntries},
+    creation, outbox, purge,
+};
 use crate::{
     actors::messages::{DigestReply, ToConsensus},
     backup::Backup,
@@ -93,6 +97,24 @@ pub trait AnyNode: Send + Sync {
     fn found_cluster(&self, _: Membership, _backup: Option<PathBuf>) -> BoxFuture<'_, Result<bool, String>> {
         Box::pin(async { Err("this kind of node can't found a cluster".to_owned()) })
     }
+    /// False for a witness, and for one of several groups. This and the next two methods are public only for
+    /// the log archive.
+    #[doc(hidden)]
+    fn holds_log_for_archive(&self) -> bool {
+        false
+    }
+    /// Reads about `bytes_max` of the applied entries after an index.
+    #[doc(hidden)]
+    fn read_applied(
+        &self,
+        _: LogIndex,
+        _bytes_max: u64,
+    ) -> BoxFuture<'_, Result<Option<AppliedEntries>, String>> {
+        Box::pin(async { Err("this kind of node can't archive its log".to_owned()) })
+    }
+    /// Lets the node compact its log up to this entry.
+    #[doc(hidden)]
+    fn record_archived(&self, _: LogIndex) {}
     /// This is public only for the admin routes, whose timeouts follow it.
     #[doc(hidden)]
     fn known_config(&self) -> Option<&Config> {
@@ -226,6 +248,22 @@ impl<S: BatchStateMachine> AnyNode for Node<S> {
         backup: Option<PathBuf>,
     ) -> BoxFuture<'_, Result<bool, String>> {
         creation::found_cluster(self.cast(), members, backup, None)
+    }
+
+    fn read_applied(
+        &self,
+        after: LogIndex,
+        bytes_max: u64,
+    ) -> BoxFuture<'_, Result<Option<AppliedEntries>, String>> {
+        archive::read_applied(self.cast(), after, bytes_max)
+    }
+
+    fn holds_log_for_archive(&self) -> bool {
+        self.0.archive.is_on
+    }
+
+    fn record_archived(&self, through: LogIndex) {
+        archive::record_archived(&self.cast(), through);
     }
 
     fn purge_log(&self) -> BoxFuture<'_, Result<LogIndex, String>> {

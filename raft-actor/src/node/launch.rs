@@ -8,6 +8,7 @@ use std::{
 
 use super::{
     Node, Shared, Survey, Untyped,
+    archive::ArchiveSignals,
     creation::Founder,
     database::watch_database,
     restore::{ExistingCluster, FirstState, Restoration},
@@ -117,14 +118,15 @@ impl Parts {
         let reservation = self.groups.clone().map(|groups| groups.reserve(self.group)).transpose()?;
         let mut storage = self.storage.take().ok_or(StartError::Missing { part: "storage" })?;
         let transport = self.transport.take().ok_or(StartError::Missing { part: "transport" })?;
-        let is_witness = state_machine.machine_type().is_witness;
+        let (machine_type, is_witness) =
+            (state_machine.machine_type(), state_machine.machine_type().is_witness);
         let runtime = self.runtime.take().map_or_else(default_runtime, Ok)?;
         let (snapshots, repairs) = (self.snapshots.clone(), self.config.self_repair);
         let cluster = self.existing_cluster(&transport, &runtime);
         let restoration = self.restoration(&*state_machine, cluster.clone());
+        let stored = snapshots.as_deref();
         let recovered =
-            recover(&mut *storage, snapshots.as_deref(), state_machine, restoration, repairs, &*runtime)
-                .await?;
+            recover(&mut *storage, stored, state_machine, restoration, repairs, &*runtime).await?;
         let Recovered {
             state_machine, log: mut state, snapshot, contained, is_durable, has_lost_state, ..
         } = recovered;
@@ -171,11 +173,11 @@ impl Parts {
             raft = raft.with_applied(contained.last.index);
         }
         raft = raft.with_unix_time(runtime.unix_time()).with_last_applied(recovered.applied);
-        raft = raft.with_handover(&handover);
+        raft = raft.with_handover(&handover).with_first_snapshot(machine_type.application_part);
+        raft = raft.with_archive(config.archives_log() && reservation.is_none() && !is_witness);
         check_role(raft.membership(), id, is_witness)?;
         self.log_start(&raft, has_lost_state);
-        let is_alone = reservation.is_none();
-        let lacks_restore = recovered.lacks_restore;
+        let (is_alone, lacks_restore) = (reservation.is_none(), recovered.lacks_restore);
         let state = State { state_machine, contained, is_durable, lacks_restore, initial_state };
         let node = self.start_actors(&runtime, storage, (transport, is_alone), raft, state);
         if let Some(reservation) = reservation {
@@ -334,7 +336,7 @@ impl Parts {
     ) -> Node<Untyped> {
         let ((write_permits, read_permits), consensus) = (self.permits(), self.consensus_mailbox());
         let Parts { id, group, config, .. } = self;
-        let machine_type = state_machine.machine_type();
+        let (machine_type, has_archive) = (state_machine.machine_type(), raft.has_archive());
         let founder = Founder::new(self.snapshots.as_ref(), state_machine.version());
         // These actors hold resources of the application, so a shutdown waits for them.
         let shutdown = Arc::new(ShutdownState::new(["consensus", "log store", "applier"]));
@@ -361,10 +363,9 @@ impl Parts {
         let applier = Applier::new(state_machine, reports, snapshots, contained, is_durable, &config, meter);
         let applier = applier.lacking_restore(lacks_restore).replaying_to(raft.replay().applied_before_start);
         let rebuilder = initial_state.map(|state| Rebuilder::new(log_store.clone(), state, &config));
-        let begun = applier.begun();
+        let (begun, expected_peers) = (applier.begun(), Arc::new(ExpectedPeers::default()));
         let applier = starter.start("applier", Addr::new(0), applier.with_rebuilder(rebuilder));
 
-        let expected_peers = Arc::new(ExpectedPeers::default());
         let start_replicator = starter.clone().replicators(id, transport, is_alone);
         let addresses = (self.members.into_iter().collect(), self.process_address);
         let peers = Peers::new(start_replicator, addresses, expected_peers.clone(), &raft, &config);
@@ -399,6 +400,7 @@ impl Parts {
             outboxes: Default::default(),
             key_refusals: Default::default(),
             failures: Default::default(),
+            archive: ArchiveSignals::new(has_archive),
             deadline_meter,
             turns,
             founder,

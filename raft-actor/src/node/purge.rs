@@ -43,6 +43,10 @@ pub(super) fn purge_log(node: Node<Untyped>) -> BoxFuture<'static, Result<LogInd
         };
         let _ = wait(&node, "", is_replicated).await;
         take_snapshot(&node, last).await?;
+        let deadline = node.0.runtime.now().after(node.0.config.request_timeout);
+        while node.0.archive.lacks(last) && node.0.runtime.now() < deadline {
+            sleep(&node.0.runtime, PAUSE).await;
+        }
         node.0.consensus.send(Input::DropTrailing { through: last }.into());
         wait(&node, "keeps its log for a member that is behind", |it| it.first_index > last).await?;
         if node.0.has_database {

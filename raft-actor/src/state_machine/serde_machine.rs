@@ -76,6 +76,8 @@ impl<S> SerdeMachine<S> {
 pub struct Codec<M> {
     pub encode: fn(&M) -> Result<Vec<u8>, Fault>,
     pub decode: fn(&[u8]) -> Result<M, Fault>,
+    /// The order of a list counts, but not that of a set or a map.
+    pub hash: fn(&M) -> Option<u64>,
 }
 
 impl<S: Serialize + DeserializeOwned> Codec<SerdeMachine<S>> {
@@ -83,6 +85,7 @@ impl<S: Serialize + DeserializeOwned> Codec<SerdeMachine<S>> {
     pub const SERDE: Self = Codec {
         encode: |machine| edited::encode_marking_collections(&machine.state),
         decode: |bytes| edited::decode_edited(bytes).map(SerdeMachine::new),
+        hash: |machine| super::digest::request_hash(&machine.state).ok(),
     };
 
     /// Returns the wrapped state. A method of the wrapper could hide one of the state.

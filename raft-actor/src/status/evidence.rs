@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::Status;
-use crate::types::{GroupId, NodeId, ShardId};
+use crate::types::{GroupId, LogIndex, NodeId, ShardId};
 
 /// What one process reports about itself. See [`Health::of`](super::Health::of).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +56,23 @@ pub struct Evidence {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, String>,
+    /// `None` unless the process [archives its log](crate::Config::log_archive).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<ArchiveStatus>,
+}
+
+/// What a node knows about the log archive.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ArchiveStatus {
+    /// The date of the oldest backup from which the archive has no gap, in seconds since 1970.
+    pub start_seconds: Option<u64>,
+    /// The entry after which this node continues to archive.
+    pub last_entry: LogIndex,
+    /// The number of applied entries that this node has not archived yet.
+    pub unsaved_entries: u64,
+    /// How long the oldest of them has waited, in seconds.
+    pub unsaved_seconds: u64,
 }
 
 impl Evidence {

@@ -95,6 +95,7 @@ impl Survey {
             self.evidence.iter().map(|(node, it)| (*node, it.framework_version.clone())).collect();
         report.builds =
             self.evidence.iter().filter_map(|(node, it)| Some((*node, it.build.clone()?))).collect();
+        report.archives = self.evidence.iter().filter_map(|(node, it)| Some((*node, it.archive?))).collect();
         report
     }
 

@@ -11,6 +11,7 @@ use raft_actor_client::{
     ClientError, Cluster, HealthReport, Operator, Reason, groups::Overview, printable, summary::Summary,
     words,
 };
+use time::OffsetDateTime;
 
 use crate::{Failure, groups, versions::table_of_nodes};
 
@@ -140,10 +141,30 @@ pub(crate) fn show(operator: &Operator, json: bool, out: &mut dyn Write) -> Resu
         Report::All(overview) => groups::show(overview, &judged.health, out)?,
         Report::One(cluster) => show_nodes(cluster, &judged.health, out)?,
     }
+    if let Some(archive) = describe_archive(&judged.health) {
+        writeln!(out, "\n{archive}")?;
+    }
     if !judged.health.problems.is_empty() {
         writeln!(out)?;
     }
     judged.print_problems(out)
+}
+
+/// The files of one node are enough, so this describes the best one. Each may have its own directory.
+fn describe_archive(health: &HealthReport) -> Option<String> {
+    let best = health.archives.values().max_by_key(|it| (it.last_entry, it.unsaved_entries))?;
+    let start = health.archives.values().filter_map(|it| it.start_seconds).min();
+    let start = start.and_then(|seconds| OffsetDateTime::from_unix_timestamp(seconds as i64).ok());
+    let start: String = start.map_or("has no unbroken chain from a backup".to_owned(), |it| {
+        format!("reaches back to {}T{:02}:{:02}:{:02}Z", it.date(), it.hour(), it.minute(), it.second())
+    });
+    Some(match best.unsaved_entries {
+        0 => format!("The log archive {start}, and has every entry."),
+        count => format!(
+            "The log archive {start}, and lacks {count} entries of the last {} s.",
+            best.unsaved_seconds + 1
+        ),
+    })
 }
 
 fn show_nodes(cluster: &Cluster, health: &HealthReport, out: &mut dyn Write) -> Result<(), Failure> {

@@ -213,8 +213,8 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
     ) -> (ServiceBuilder<S, M>, T) {
         self = self.run_subcommand();
         self.early_exit = Some(exit_on_early_signal());
-        let (settings, own) =
-            Settings::of_this_process_with_own(&self.defaults.with_own(own), read, self.check());
+        let definitions = self.defaults.with_own(own);
+        let (settings, own) = Settings::of_this_process_with_own(&definitions, read, |it| self.check(it));
         (self.settings(settings), own)
     }
 
@@ -232,12 +232,22 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
     }
 
     fn into_program(self) -> Program {
-        (self.program)(if let Machine::Ready(machine) = self.machine { Some(machine) } else { None })
+        let machine = if let Machine::Ready(machine) = self.machine { Some(machine) } else { None };
+        self.defaults.for_program((self.program)(machine))
     }
 
-    /// Returns the checks of `--check-config`.
-    fn check(&self) -> fn(&Settings) -> Result<(), SettingsError> {
-        if self.has_storage { Settings::check } else { storage::check }
+    /// Runs the checks of `--check-config`.
+    fn check(&self, settings: &Settings) -> Result<(), SettingsError> {
+        if self.has_storage {
+            return settings.check();
+        }
+        storage::check(settings)?;
+        match (&self.machine, self.initial_state) {
+            (Machine::Ready(machine), Some(check)) => {
+                InitialState::for_check(settings, &|data| check(data, machine))
+            }
+            _ => Ok(()),
+        }
     }
 
     fn take_settings(mut self) -> (ServiceBuilder<S, M>, Settings) {

@@ -6,6 +6,8 @@ use raft_net_http::{
     settings::{DEFINITIONS, Definition},
 };
 
+use crate::offline::program::Program;
+
 /// A list of defaults for the settings, for [`defaults`](crate::ServiceBuilder::defaults) of a builder.
 ///
 /// A list never changes after its release, so no upgrade changes what your program does. A later release adds
@@ -21,6 +23,10 @@ pub enum Defaults {
     /// | `self_repair = true` | The cluster replaces lost disks, and admits new nodes. |
     /// | `voters_return = true` | A voter that returns gets its place back from the spare. |
     /// | `client_routes = false` | Only your handlers submit commands, until you call `with_client_routes`. |
+    /// | `initial_snapshot = true` | No later build or setting changes the initial state of a cluster. |
+    /// | `log_archive = true` | With `backup_to`, `replay` can return to any moment since the oldest backup. |
+    ///
+    /// It also makes `export` print whole floats as numbers, as with `--plain-floats`.
     V2,
 }
 
@@ -32,6 +38,8 @@ impl Defaults {
                 ("self_repair", "true"),
                 ("voters_return", "true"),
                 ("client_routes", "false"),
+                ("initial_snapshot", "true"),
+                ("log_archive", "true"),
             ],
         }
     }
@@ -56,6 +64,12 @@ impl ChosenDefaults {
     pub(crate) fn choose(&mut self, list: Defaults) {
         assert!(self.used.is_none(), "call `defaults` before `read_settings`");
         self.list = Some(list);
+    }
+
+    /// Applies the list to the subcommands.
+    pub(crate) fn for_program(&self, mut program: Program) -> Program {
+        program.has_plain_floats = self.list.is_some();
+        program
     }
 
     pub(crate) fn with_own(&mut self, own: &[Definition]) -> Vec<Definition> {

@@ -19,7 +19,7 @@ use raft_actor::{
     },
     state_machine::Codec,
 };
-use raft_net_http::Endpoint;
+use raft_net_http::{Endpoint, Settings, settings::SettingsError};
 use raft_storage_file::{
     disk::{Disk, RealDisk},
     inspect::inspect,
@@ -29,6 +29,9 @@ const FORMAT: u8 = 1;
 
 /// A larger state has data that the program has loaded, and that a purge could not erase here.
 const BYTES_MAX: usize = 64 << 10;
+
+/// A type can write a hash set as a list. Its order then differs between this many decodings.
+const DECODINGS: usize = 16;
 
 pub(crate) struct InitialState {
     file: PathBuf,
@@ -41,6 +44,8 @@ struct Change {
     /// Says where the state differs.
     text: String,
     affects_replay: bool,
+    /// Whether a replica can apply the log to the new state.
+    is_in_use: bool,
 }
 
 impl InitialState {
@@ -48,7 +53,19 @@ impl InitialState {
     pub(crate) fn in_memory<M>(data: &Path, machine: &M, codec: &Codec<M>) -> Result<InitialState, String> {
         // After the round trip, a new field has its default in both states.
         let recode = |bytes: &[u8]| guarded(&|| (codec.encode)(&(codec.decode)(bytes)?));
-        InitialState::check(data, build_of::<M>(), guarded(&|| (codec.encode)(machine)), &recode)
+        let hash = |bytes: &[u8]| {
+            catch_unwind(AssertUnwindSafe(|| (codec.hash)(&(codec.decode)(bytes).ok()?))).ok()?
+        };
+        InitialState::check(data, build_of::<M>(), guarded(&|| (codec.encode)(machine)), &recode, &hash)
+    }
+
+    /// Makes `--check-config` fail if the start would.
+    pub(crate) fn for_check(
+        settings: &Settings,
+        check: &dyn Fn(&Path) -> Result<InitialState, String>,
+    ) -> Result<(), SettingsError> {
+        let problem: Option<String> = (!settings.witness).then(|| check(&settings.data).err()).flatten();
+        problem.map_or(Ok(()), |it| Err(SettingsError { problems: vec![format!("data: {it}")] }))
     }
 
     fn check(
@@ -56,21 +73,37 @@ impl InitialState {
         build: u64,
         own: Option<Vec<u8>>,
         recode: &dyn Fn(&[u8]) -> Option<Vec<u8>>,
+        hash: &dyn Fn(&[u8]) -> Option<u64>,
     ) -> Result<InitialState, String> {
+        let stable_hash =
+            |bytes: &[u8]| hash(bytes).filter(|it| (1..DECODINGS).all(|_| hash(bytes) == Some(*it)));
         let compare = |stored: &[u8], own: &[u8], is_same_build: bool| {
-            let own = recode(own)?;
-            let offset = difference(&own, &recode(stored)?)?;
-            let text =
-                Fault::at(&own, offset, "initial state differs from that of the last start").to_string();
+            let recoded = recode(own)?;
+            let (text, is_capacity) = match difference(&recoded, &recode(stored)?) {
+                Some(offset) => {
+                    let fault =
+                        Fault::at(&recoded, offset, "initial state differs from that of the last start");
+                    (fault.to_string(), recoded[..offset].ends_with(b"capacity"))
+                }
+                None if stable_hash(own)? == stable_hash(stored)? => return None,
+                None => {
+                    ("initial state has a list in another order than at the last start".to_owned(), false)
+                }
+            };
             // A value such as the time of the start must not prevent a mere restart.
-            Some(Change { text, affects_replay: !is_same_build || own[..offset].ends_with(b"capacity") })
+            Some(Change {
+                text,
+                affects_replay: !is_same_build || is_capacity,
+                is_in_use: has_first_entry(data),
+            })
         };
         let state = InitialState::read(data, build, own, &compare);
         match &state.change {
-            Some(Change { text: change, affects_replay: true }) if has_first_entry(data) => Err(format!(
+            Some(Change { text: change, affects_replay: true, is_in_use: true }) => Err(format!(
                 "the {change}, so the commands in the log could get other results; keep the earlier value, \
                  and change it in `apply`, as `set_capacity` does; a new field needs its initial value as \
-                 its serde default; if no command so far depends on the value, delete {}",
+                 its serde default; to let a snapshot keep the earlier value, run `raftctl purge` with the \
+                 previous build; if no command so far depends on the value, delete {}",
                 state.file.display()
             )),
             _ => Ok(state),
@@ -85,7 +118,7 @@ impl InitialState {
             let (name, _) =
                 capacities.iter().find(|(name, own)| stored.get(**name).is_some_and(|it| it != *own))?;
             let text = format!("declared capacity of `{name}` differs from that of the last start");
-            Some(Change { text, affects_replay: true })
+            Some(Change { text, affects_replay: true, is_in_use: false })
         })
     }
 
@@ -106,9 +139,15 @@ impl InitialState {
 
     /// Called after the node has started. After a failure, the next start tries again.
     pub(crate) fn record(self, endpoint: &Endpoint) {
-        if let Some(Change { text, .. }) = self.change {
-            let message =
-                format!("The {text}. Snapshots keep the earlier value, so change it only in `apply`.");
+        if let Some(Change { text, is_in_use, .. }) = self.change {
+            let effect: &str = match is_in_use {
+                true => {
+                    "The log still has its first entry, so acknowledged commands can get other results. \
+                         If any depends on the value, restart with the earlier one."
+                }
+                false => "Snapshots keep the earlier value, so change it only in `apply`.",
+            };
+            let message = format!("The {text}. {effect}");
             endpoint.warn(ProblemKind::InitialStateChanged, &message);
         }
         if let Some(own) = self.update {

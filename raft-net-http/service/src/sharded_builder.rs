@@ -151,20 +151,28 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
     ) -> (ShardedServiceBuilder<S, M>, T) {
         self = self.run_subcommand();
         self.early_exit = Some(exit_on_early_signal());
-        let check = |settings: &Settings| storage::check_sharded(settings, self.storage.is_none());
+        let check = |settings: &Settings| {
+            storage::check_sharded(settings, self.storage.is_none())?;
+            let Some(codec) = M::CODEC.filter(|_| self.storage.is_none()) else { return Ok(()) };
+            InitialState::for_check(settings, &|data| InitialState::in_memory(data, &M::default(), &codec))
+        };
         let (settings, own) = Settings::of_this_process_with_own(&self.defaults.with_own(own), read, check);
         (self.settings(settings), own)
     }
 
     /// Does the same as [`ServiceBuilder::run_subcommand`](crate::ServiceBuilder::run_subcommand).
     pub fn run_subcommand(self) -> ShardedServiceBuilder<S, M> {
-        if offline::is_requested() { offline::run_and_exit(Program::sharded::<M>()) } else { self }
+        if offline::is_requested() { offline::run_and_exit(self.program()) } else { self }
     }
 
     /// Runs a subcommand in this process, and returns its summary. This is public only for our tests.
     #[doc(hidden)]
     pub fn run_offline(self, arguments: &[&str], out: &mut Vec<u8>) -> offline::Result<String> {
-        offline::run(Program::sharded::<M>(), ["node"].iter().chain(arguments).map(Into::into).collect(), out)
+        offline::run(self.program(), ["node"].iter().chain(arguments).map(Into::into).collect(), out)
+    }
+
+    fn program(&self) -> Program {
+        self.defaults.for_program(Program::sharded::<M>())
     }
 
     /// Sets the storage for the logs and snapshots of all groups. Default: files in the data directory.

@@ -5,11 +5,12 @@ use std::{collections::BTreeSet, io, iter};
 use raft_actor::{
     backup::{BackupReader, Header},
     membership::Membership,
-    types::{ClusterId, NodeId},
+    types::{ClusterId, LogIndex, NodeId},
 };
 
 use super::{
     LOG_TARGET,
+    archive::state::Wanted,
     destination::{Destination, Pieces},
     lineage::{Lineage, Selection},
     name::Name,
@@ -26,6 +27,8 @@ pub(super) struct Attempt<'a> {
     pub(super) now: u64,
     pub(super) interval_seconds: u64,
     pub(super) keep: u64,
+    /// Set if the log archive needs a recent backup.
+    pub(super) wanted: Option<Wanted>,
     pub(super) memory: &'a mut Memory,
     /// Publishes an event.
     pub(super) report: &'a dyn Fn(String),
@@ -51,6 +54,8 @@ impl Attempt<'_> {
             self.list_all()?.into_iter().partition(is_postdated);
         self.memory.postdated = BTreeSet::from_iter(postdated);
         names.retain(|name| self.interval_of(name.seconds) == self.interval_of(self.now));
+        let Wanted { index, seconds } = self.wanted.unwrap_or_default();
+        names.retain(|name| name.index >= index && name.seconds >= seconds);
         for name in Lineage::of(members).select(self.destination, names)?.own {
             match self.verify(&name) {
                 Ok(_) => return Ok(Some(name)),
@@ -86,7 +91,10 @@ impl Attempt<'_> {
         });
         let bytes: u64 = verified.inspect_err(|_| _ = self.discard_unverified())?;
         self.memory.unverified = None;
-        let reason = "the destination had no backup of the current backup_interval";
+        let reason: &str = match self.wanted {
+            Some(_) => "the log archive needs one to continue from",
+            None => "the destination had no backup of the current backup_interval",
+        };
         tracing::info!(target: LOG_TARGET, to = self.to, file, bytes, reason, "saved and verified a backup");
         (self.report)(format!("saves the backup {file}, because {reason}"));
         Ok(name)
@@ -139,6 +147,12 @@ impl Attempt<'_> {
                 "cannot tell whether {oldest} is of this cluster, because it is damaged or unreadable"
             )))
         })
+    }
+
+    /// Returns the lowest index of a backup that may be of this cluster.
+    pub(super) fn oldest_index(&self, members: &Membership) -> io::Result<Option<LogIndex>> {
+        let Selection { own, unreadable } = Lineage::of(members).select(self.destination, self.list()?)?;
+        Ok(own.iter().chain(&unreadable).map(|name| name.index).min().filter(|_| !own.is_empty()))
     }
 
     /// Returns the backups to keep and the expired ones, newest first.

@@ -117,17 +117,17 @@ fn parts(pieces: Pieces<'_>) -> impl Iterator<Item = io::Result<Bytes>> {
 }
 
 impl Destination for Bucket {
-    fn list(&self) -> io::Result<Vec<String>> {
-        let (prefix, mut names, mut page_token) = (format!("{}{PREFIX}", self.prefix), Vec::new(), None);
+    fn visit(&self, visit: &mut dyn FnMut(&str)) -> io::Result<()> {
+        let (prefix, mut page_token) = (format!("{}{PREFIX}", self.prefix), None);
         loop {
             let options =
                 PaginatedListOptions { delimiter: Some("/".into()), page_token, ..Default::default() };
             let page = self.wait(self.store.list_paginated(Some(&prefix), options))?;
             let paths = page.result.objects.iter().map(|object| object.location.as_ref());
-            names.extend(paths.filter_map(|path: &str| Some(path.strip_prefix(&self.prefix)?.to_owned())));
+            paths.filter_map(|path: &str| path.strip_prefix(&self.prefix)).for_each(&mut *visit);
             page_token = page.page_token.filter(|token| !token.is_empty());
             if page_token.is_none() {
-                return Ok(names);
+                return Ok(());
             }
         }
     }

@@ -15,8 +15,13 @@ pub(crate) type Pieces<'a> = &'a mut dyn Iterator<Item = io::Result<Bytes>>;
 
 /// A flat set of files. Every method blocks, and no error contains a secret.
 pub(crate) trait Destination {
-    /// Returns the names of the files. It may omit those that don't begin like a backup.
-    fn list(&self) -> io::Result<Vec<String>>;
+    /// Visits the names of the files. It may omit those that don't begin like a backup.
+    fn visit(&self, visit: &mut dyn FnMut(&str)) -> io::Result<()>;
+
+    fn list(&self) -> io::Result<Vec<String>> {
+        let mut names: Vec<String> = Vec::new();
+        self.visit(&mut |name| names.push(name.to_owned())).map(|()| names)
+    }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn Read + '_>>;
 

@@ -20,11 +20,30 @@ pub(crate) struct Directory {
     path: PathBuf,
     /// The unfinished file. Its name is fixed, so the next attempt removes what a crash has left.
     part: PathBuf,
+    /// The bytes that must stay free for other files.
+    room: u64,
+    /// Whether the directory gets the permissions of its parent, which nodes of several users may share.
+    is_nested: bool,
 }
 
 impl Directory {
     pub(crate) fn new(path: &Path, writer: &str) -> Directory {
-        Directory { path: path.to_owned(), part: path.join(format!(".{writer}.part")) }
+        let part: PathBuf = path.join(format!(".{writer}.part"));
+        Directory { path: path.to_owned(), part, room: 0, is_nested: false }
+    }
+
+    pub(crate) fn nested(path: &Path, writer: &str, room: u64) -> Directory {
+        Directory { room, is_nested: true, ..Directory::new(path, writer) }
+    }
+
+    fn create(&self) -> io::Result<()> {
+        let is_new: bool = !self.path.exists();
+        create(&self.path)?;
+        if let Some(parent) = self.path.parent().filter(|_| is_new && self.is_nested) {
+            // Some shares have fixed permissions.
+            let _ = fs::metadata(parent).and_then(|it| fs::set_permissions(&self.path, it.permissions()));
+        }
+        Ok(())
     }
 
     fn write_part(&self, pieces: Pieces<'_>) -> io::Result<()> {
@@ -33,7 +52,7 @@ impl Directory {
         for piece in pieces {
             let piece = piece?;
             written += piece.len();
-            check_space(&file, piece.len() + written)?;
+            check_space(&file, (piece.len() + written) as u64 + self.room)?;
             file.write_all(&piece)?;
             unsynced += piece.len();
             if unsynced >= SYNC_BYTES {
@@ -56,19 +75,18 @@ impl Directory {
 }
 
 impl Destination for Directory {
-    fn list(&self) -> io::Result<Vec<String>> {
+    fn visit(&self, visit: &mut dyn FnMut(&str)) -> io::Result<()> {
         let entries = match fs::read_dir(&self.path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             entries => entries?,
         };
-        let mut names: Vec<String> = Vec::new();
         for entry in entries {
             let entry = entry?;
             if entry.file_type().is_ok_and(|kind| kind.is_file()) {
-                names.extend(entry.file_name().into_string());
+                entry.file_name().to_str().into_iter().for_each(&mut *visit);
             }
         }
-        Ok(names)
+        Ok(())
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn Read + '_>> {
@@ -85,13 +103,13 @@ impl Destination for Directory {
     }
 
     fn check_writable(&self, _: &str) -> io::Result<()> {
-        create(&self.path)?;
+        self.create()?;
         remove(&self.part)?;
         self.write_part(&mut [Ok("probe".into())].into_iter()).and(remove(&self.part))
     }
 
     fn save(&self, name: &str, pieces: Pieces<'_>) -> io::Result<()> {
-        create(&self.path)?;
+        self.create()?;
         remove(&self.part)?;
         let saved = self.write_part(pieces).and_then(|()| self.publish(&self.path.join(name)));
         saved.inspect_err(|_| _ = remove(&self.part))
@@ -112,11 +130,11 @@ pub(super) fn share_disk(one: &Path, other: &Path) -> bool {
 
 /// A node may share the file system. So a backup leaves room for its log, and for a snapshot of the same
 /// size.
-fn check_space(file: &File, bytes: usize) -> io::Result<()> {
+fn check_space(file: &File, bytes: u64) -> io::Result<()> {
     let Ok(disk) = rustix::fs::fstatvfs(file) else { return Ok(()) };
     let [free, size] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
     let reserve: u64 = disk_reserve(size);
-    if free.saturating_sub(bytes as u64) >= reserve {
+    if free.saturating_sub(bytes) >= reserve {
         return Ok(());
     }
     let problem = format!(

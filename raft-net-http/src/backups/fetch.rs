@@ -69,6 +69,16 @@ pub(crate) fn read_header(backup: &Path) -> Result<(Header, Option<u32>), String
     })
 }
 
+/// Reads and checks a whole backup.
+#[cfg(feature = "settings")]
+pub(crate) fn verify(backup: &Path) -> Result<u64, String> {
+    match as_url(backup) {
+        Some(url) => read_url(url, &|source| BackupReader::new(source)?.verify()),
+        None => (BackupReader::open(backup).and_then(BackupReader::verify))
+            .map_err(|error| format!("cannot restore the backup {}: {error}", backup.display())),
+    }
+}
+
 pub(crate) fn as_url(restore: &Path) -> Option<&str> {
     restore.to_str().filter(|text| Location::is_url(text))
 }

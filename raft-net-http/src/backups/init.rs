@@ -19,7 +19,7 @@ use raft_actor::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    destination::Destination,
+    archive::last_command,
     fetch::{as_url, copy_of, download, on_thread, read_header},
     lineage::Lineage,
     location::Location,
@@ -56,6 +56,9 @@ pub struct LastSaved {
     snapshot: Option<SnapshotMeta>,
     /// The highest index of any backup with the same cluster id. A copy of the files changes their order.
     index_max: LogIndex,
+    /// The last command in the log archive that follows the backup, or 0.
+    #[serde(default)]
+    archived: LogIndex,
 }
 
 impl InitSettings {
@@ -84,12 +87,13 @@ impl InitSettings {
     pub fn last_saved(&self) -> Result<Option<LastSaved>, String> {
         let Some(place) = &self.backup_to else { return Ok(None) };
         let location: Location = Location::parse(place)?;
-        on_thread(|| last_saved(&*location.open("")?))
+        on_thread(|| last_saved(&location))
             .map_err(|error| format!("cannot look for earlier backups in {location}: {error}"))
     }
 }
 
-fn last_saved(destination: &dyn Destination) -> io::Result<Option<LastSaved>> {
+fn last_saved(location: &Location) -> io::Result<Option<LastSaved>> {
+    let destination = location.open("")?;
     let mut names: Vec<(SystemTime, u64, Name)> = Vec::new();
     for name in destination.list()?.iter().filter_map(|file| Name::parse(file)) {
         match destination.metadata(&name.to_string()) {
@@ -98,32 +102,37 @@ fn last_saved(destination: &dyn Destination) -> io::Result<Option<LastSaved>> {
             metadata => names.push((metadata?.1, name.seconds, name)),
         }
     }
-    Ok(names.iter().max().map(|&(saved, _, last)| {
-        let reader = destination.open(&last.to_string()).and_then(BackupReader::new);
-        let indexes = names.iter().filter(|it| it.2.cluster == last.cluster).map(|it| it.2.index);
-        LastSaved {
-            name: last.to_string(),
-            saved,
-            snapshot: reader.ok().map(|it| it.header().snapshot.clone()),
-            index_max: indexes.fold(last.index, LogIndex::max),
-        }
-    }))
+    let Some(&(saved, _, last)) = names.iter().max() else { return Ok(None) };
+    let reader = destination.open(&last.to_string()).and_then(BackupReader::new);
+    let snapshot: Option<SnapshotMeta> = reader.ok().map(|it| it.header().snapshot.clone());
+    let indexes = names.iter().filter(|it| it.2.cluster == last.cluster).map(|it| it.2.index);
+    let index_max: LogIndex = indexes.fold(last.index, LogIndex::max);
+    let archived: LogIndex = match &snapshot {
+        Some(snapshot) => last_command(&*location.open_archive("", 0)?, &last, &snapshot.membership)?,
+        None => LogIndex(0),
+    };
+    Ok(Some(LastSaved { name: last.to_string(), saved, snapshot, index_max, archived }))
 }
 
 impl LastSaved {
     /// Combines the results of two nodes, which may save to different directories.
     pub fn or_later(self, other: LastSaved) -> LastSaved {
-        let index_max: LogIndex = self.index_max.max(other.index_max);
+        let (index_max, archived) = (self.index_max.max(other.index_max), self.archived.max(other.archived));
         let is_later: bool = (other.saved, &other.name) > (self.saved, &self.name);
-        LastSaved { index_max, ..if is_later { other } else { self } }
+        LastSaved { index_max, archived, ..if is_later { other } else { self } }
     }
 
-    /// Returns whether `chosen` provably contains all that the backups do. The index of a sharded backup is
-    /// that of its map, so it says nothing about the data.
+    /// Returns the last archived command, if no backup has it.
+    pub fn archived_command(&self) -> Option<LogIndex> {
+        Some(self.archived).filter(|archived| *archived > self.index_max)
+    }
+
+    /// Returns whether `chosen` provably contains all that the backups and the archive do. The index of a
+    /// sharded backup is that of its map, so it says nothing about the data.
     pub fn is_covered_by(&self, chosen: &Chosen) -> bool {
         self.snapshot.as_ref().is_some_and(|last| {
             Lineage::of(&chosen.snapshot.membership).admit(&Lineage::of(&last.membership))
-                && self.index_max <= chosen.snapshot.last.index
+                && self.index_max.max(self.archived) <= chosen.snapshot.last.index
                 && (!chosen.is_sharded || last.id == chosen.snapshot.id)
         })
     }

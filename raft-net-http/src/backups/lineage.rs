@@ -25,6 +25,15 @@ impl Lineage {
         Lineage { genesis: members.genesis(), incarnations }
     }
 
+    pub(super) fn of_disk(genesis: u64, incarnation: u64) -> Lineage {
+        Lineage { genesis, incarnations: Some(incarnation).filter(|it| *it != 0).into_iter().collect() }
+    }
+
+    /// Adds the disks of a membership that is known to be of this cluster.
+    pub(super) fn extend(&mut self, members: Option<&Membership>) {
+        self.incarnations.extend(members.into_iter().flat_map(|members| Lineage::of(members).incarnations));
+    }
+
     /// Returns `None` if the file has just been deleted.
     fn read(destination: &dyn Destination, name: &Name) -> io::Result<Option<Lineage>> {
         match destination.open(&name.to_string()).and_then(BackupReader::new) {

@@ -7,7 +7,7 @@ use std::{
 
 use raft_actor_protocol::parse_bool;
 
-use super::{destination::Destination, directory::Directory};
+use super::{archive::DIRECTORY, destination::Destination, directory::Directory};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Location {
@@ -81,6 +81,17 @@ impl Location {
             Location::Bucket { bucket, path } => Ok(Box::new(super::bucket::Bucket::new(bucket, path)?)),
             #[cfg(not(feature = "s3"))]
             Location::Bucket { .. } => Err(io::Error::other(LACKS_FEATURE)),
+        }
+    }
+
+    /// Does the same for the log archive. In a directory, its files leave `room` bytes free.
+    pub(crate) fn open_archive(&self, writer: &str, room: u64) -> io::Result<Box<dyn Destination>> {
+        match self {
+            Location::Directory(path) => Ok(Box::new(Directory::nested(&path.join(DIRECTORY), writer, room))),
+            Location::Bucket { bucket, path } => {
+                let path: String = format!("{path}/{DIRECTORY}").trim_start_matches('/').to_owned();
+                Location::Bucket { bucket: bucket.clone(), path }.open(writer)
+            }
         }
     }
 }

@@ -15,7 +15,7 @@ pub(crate) struct Name {
     /// When the backup began, in seconds since 1970.
     pub(crate) seconds: u64,
     pub(crate) index: LogIndex,
-    pub(super) node: NodeId,
+    pub(crate) node: NodeId,
 }
 
 impl Name {

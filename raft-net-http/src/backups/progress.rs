@@ -1,17 +1,18 @@
 //! What the schedule reports to health and to the metrics.
 
 use std::{
-    sync::{Mutex, MutexGuard, Once, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, Once, PoisonError},
     time::{Duration, Instant, SystemTime},
 };
 
 use raft_actor::{internal::ProblemKind, status::Alarm};
 
-use super::LOG_TARGET;
+use super::{LOG_TARGET, archive::state::Archiving};
 
 #[derive(Debug)]
 pub(crate) struct Progress {
     pub(super) started: Once,
+    pub(crate) archive: Arc<Archiving>,
     state: Mutex<State>,
 }
 
@@ -29,7 +30,7 @@ struct State {
 
 impl Progress {
     pub(crate) fn new() -> Progress {
-        Progress { started: Once::new(), state: Mutex::default() }
+        Progress { started: Once::new(), archive: Arc::default(), state: Mutex::default() }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

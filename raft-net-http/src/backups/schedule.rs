@@ -25,8 +25,8 @@ use raft_actor_protocol::printable;
 
 use super::{
     LOG_TARGET,
+    archive::{Archiver, delete_expired, state::Wanted},
     attempt::{Attempt, Memory, with_header},
-    destination::Destination,
     directory::share_disk,
     lineage::has_incarnations,
     location::Location,
@@ -52,6 +52,8 @@ pub(crate) struct Schedule {
     location: Result<Location, &'static str>,
     interval: Duration,
     keep: u64,
+    /// Set with `log_archive`.
+    archive_interval: Option<Duration>,
 }
 
 impl Schedule {
@@ -60,6 +62,9 @@ impl Schedule {
             location: Location::parse(config.backup_to.as_deref().filter(|_| !config.drill)?),
             interval: Duration::from_secs(config.backup_interval.as_secs().max(1)),
             keep: config.backup_keep.max(1),
+            archive_interval: config
+                .archives_log()
+                .then(|| config.archive_interval.max(Duration::from_secs(1))),
         })
     }
 
@@ -97,6 +102,7 @@ impl Schedule {
         let location: &Location = self.location.as_ref().map_err(|problem| io::Error::other(*problem))?;
         let nodes = nodes.ok_or_else(|| io::Error::other("the server runs neither a `Node` nor `Groups`"))?;
         let source = Source::new(nodes, cluster, peers)?;
+        self.start_archive(location, &source, progress)?;
         let (mut done, mut memory, pause_max) = (None, Memory::default(), RETRY_MAX.min(self.interval));
         let (mut retry_at, mut backoff) = (Instant::now(), Backoff::new(RETRY_MIN, pause_max));
         // Each retry of the retention reads the whole backup again.
@@ -110,12 +116,13 @@ impl Schedule {
             }
             let now: Duration = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
             let interval: u64 = now.as_secs() / self.interval.as_secs();
-            let is_open: bool = done != Some(interval) && retry_at <= Instant::now();
+            let wanted: Option<Wanted> = progress.archive.wanted();
+            let is_open: bool = (done != Some(interval) || wanted.is_some()) && retry_at <= Instant::now();
             let Some(node) = is_open.then(|| source.node()).flatten() else { continue };
             let members: Membership = source.runtime.block_on(node.membership());
             match self.has_turn(&members, node.id(), now) {
                 // A node that has missed the last interval does not wait for its turn.
-                Some(false) if !progress.is_expected() => continue,
+                Some(false) if !progress.is_expected() && wanted.is_none() => continue,
                 Some(_) => progress.expect_within(GRACE.min(self.interval)),
                 None => {
                     progress.settle(None, None);
@@ -129,12 +136,12 @@ impl Schedule {
             let turns = || source.runtime.block_on(node.meters()).map(|meters| meters.planned_transfers);
             let turns_before = turns();
             let attempt = || {
-                let destination = location.open(&format!("cluster{}-node{}", cluster.0, node.id().0))?;
                 progress.set_local_notice(local_notice(location, data));
-                self.attempt(&*destination, &location.to_string(), &source, &*node, now, &mut memory)
+                self.attempt(location, &source, &*node, (now, wanted), &mut memory)
             };
             // The S3 client panics on some invalid variables.
             let result = catch_unwind(AssertUnwindSafe(attempt));
+            progress.archive.attempt_ended(wanted, matches!(result, Ok(Ok(_))));
             let random: u64 = RandomState::new().hash_one(());
             let mut pause: Duration = backoff.next(random);
             match result.unwrap_or_else(|_| Err(io::Error::other("the attempt has panicked"))) {
@@ -167,6 +174,13 @@ impl Schedule {
         Ok(())
     }
 
+    fn start_archive(&self, location: &Location, source: &Source, progress: &Progress) -> io::Result<()> {
+        let node = source.node().filter(|node| node.holds_log_for_archive());
+        let Some((interval, node)) = self.archive_interval.zip(node) else { return Ok(()) };
+        let (cluster, location, shared) = (source.cluster, location.clone(), progress.archive.clone());
+        Archiver { node, cluster, location, shared }.start(interval, GRACE.min(self.interval))
+    }
+
     /// Returns whether the turn of `node` has come in this interval, or `None` if it saves no backups.
     fn has_turn(&self, members: &Membership, node: NodeId, now: Duration) -> Option<bool> {
         let with_state = Vec::from_iter(members.nodes().filter(|member| !members.is_witness(*member)));
@@ -180,16 +194,18 @@ impl Schedule {
     /// its own, for which it may be the only one with the permission.
     fn attempt(
         &self,
-        destination: &dyn Destination,
-        to: &str,
+        location: &Location,
         source: &Source,
         node: &dyn AnyNode,
-        now: Duration,
+        (now, wanted): (Duration, Option<Wanted>),
         memory: &mut Memory,
     ) -> io::Result<(Name, io::Result<()>)> {
+        let own: String = format!("cluster{}-node{}", source.cluster.0, node.id().0);
+        let (destination, to) = (location.open(&own)?, location.to_string());
         let mut attempt = Attempt {
-            destination,
-            to,
+            destination: &*destination,
+            to: &to,
+            wanted,
             cluster: source.cluster,
             now: now.as_secs(),
             interval_seconds: self.interval.as_secs(),
@@ -203,7 +219,14 @@ impl Schedule {
         let others = &mut attempt.memory.others;
         let ask = |peers| source.runtime.block_on(async { others.ask(&node.status().await, peers).await });
         let may_delete: bool = source.peers.as_deref().is_none_or(ask);
-        Ok((name, if may_delete { attempt.delete_old(&members(), writer) } else { Ok(()) }))
+        let deleted: io::Result<()> =
+            if may_delete { attempt.delete_old(&members(), writer) } else { Ok(()) };
+        // This also runs without `log_archive`, so that the files of an earlier archive expire.
+        let (members, archive) = (members(), location.open_archive(&own, 0)?);
+        let expired = delete_expired(&*archive, (source.cluster, node.id(), &members), || {
+            attempt.oldest_index(&members)
+        });
+        Ok((name, deleted.and(expired)))
     }
 }
 

@@ -19,6 +19,7 @@ use raft_actor::{
     config::Config,
     internal::ProblemKind,
     runtime::{BoxFuture, use_batch_scheduling},
+    status::Alarm,
     transport::Transport,
     types::NodeId,
 };
@@ -40,7 +41,7 @@ use super::{
 };
 use crate::{
     Endpoint, FrameLimits, RequestGuard, Tls,
-    backups::{init::InitSettings, schedule::Schedule},
+    backups::{archive::state::Archiving, init::InitSettings, schedule::Schedule},
     common::{file_budget::FileBudget, next_start::NextStart},
     nodes::{Nodes, Served},
     peer::join::Join,
@@ -65,6 +66,8 @@ pub struct Listen {
     pub(crate) join: Option<Join>,
     /// Whether the node would restore a backup if it were empty.
     pub(crate) restores: bool,
+    /// Set if the node is a drill that can't read its backup.
+    pub(crate) drill_alarm: Option<Alarm>,
     /// Set if the node has `Settings`.
     pub(crate) init: Option<InitSettings>,
     pub(crate) next_start: Option<Arc<dyn NextStart>>,
@@ -94,6 +97,7 @@ impl Listen {
             self_repair: false,
             join: None,
             restores: false,
+            drill_alarm: None,
             init: None,
             next_start: None,
             skips_panics: false,
@@ -193,6 +197,9 @@ impl Listen {
         }
         let tokens = self.guard.tokens().map(|tokens| Arc::new(tokens) as Arc<dyn NextStart>);
         endpoint.next_start.get_or_init(|| tokens.into_iter().chain(self.next_start.clone()).collect());
+        if let Some(alarm) = &self.drill_alarm {
+            endpoint.drill_alarm.get_or_init(|| alarm.clone());
+        }
         if let Some(init) = &self.init {
             endpoint.init.get_or_init(|| init.clone());
         }
@@ -259,6 +266,7 @@ pub(super) type Starting = BoxFuture<'static, Result<Servers, ListenError>>;
 pub(super) struct Servers {
     pub(super) handles: Vec<ServerHandle>,
     pub(super) drain: Arc<Drain>,
+    pub(super) archive: Arc<Archiving>,
     pub(super) timeouts: Timeouts,
     pub(super) other: Option<Running>,
     pub(super) notifies_systemd: bool,
@@ -286,7 +294,7 @@ async fn bind_and_start(
     }
     let (guard, body_bytes_max) = (listen.guard.clone().for_server(), listen.body_bytes_max);
     let drain: Arc<Drain> = listen.mounted.clone().unwrap_or_default();
-    let shared_drain = drain.clone();
+    let (shared_drain, archive) = (drain.clone(), endpoint.backups.archive.clone());
     let app = move |for_clients: bool, for_nodes: bool| {
         // Each worker calls this on its own thread.
         use_batch_scheduling();
@@ -324,6 +332,7 @@ async fn bind_and_start(
     let scheme = if listen.tls.is_some() { "https" } else { "http" };
     report(&format!("node {node} is ready at {scheme}://{address}"));
     Ok(Servers {
+        archive,
         handles,
         drain,
         timeouts: listen.timeouts,

@@ -9,7 +9,10 @@ use std::{
     time::SystemTime,
 };
 
-use raft_actor::{internal::ProblemKind, status::Alarm};
+use raft_actor::{
+    internal::ProblemKind,
+    status::{Alarm, ArchiveStatus},
+};
 
 use crate::{
     Endpoint, Tls,
@@ -24,6 +27,7 @@ pub struct Resources {
     data: Arc<OnceLock<PathBuf>>,
     init: Arc<OnceLock<InitSettings>>,
     backups: Arc<Progress>,
+    drill_alarm: Arc<OnceLock<Alarm>>,
     next_start: Arc<OnceLock<Vec<Arc<dyn NextStart>>>>,
     /// The messages of [`Endpoint::warn`], by name.
     notices: Arc<Mutex<BTreeMap<String, String>>>,
@@ -39,6 +43,8 @@ pub struct ResourceLevels {
     pub disk_bytes: Option<(u64, u64)>,
     /// When the newest scheduled backup that this node has saved or found began.
     pub last_backup: Option<SystemTime>,
+    /// `None` unless the node archives its log.
+    pub archive: Option<ArchiveStatus>,
     /// A warning for each resource that runs out.
     pub alarms: Vec<Alarm>,
     /// See [`Evidence::notices`](raft_actor::status::Evidence::notices).
@@ -50,7 +56,7 @@ impl Endpoint {
     pub fn resources(&self) -> Resources {
         let (tls, data, next_start) = (self.tls.clone(), self.data.clone(), self.next_start.clone());
         let (init, backups, notices) = (self.init.clone(), self.backups.clone(), self.notices.clone());
-        Resources { tls, data, init, next_start, backups, notices }
+        Resources { tls, data, init, next_start, backups, drill_alarm: self.drill_alarm.clone(), notices }
     }
 
     /// Reports a likely mistake that a correct program can also make: once in the log, and as a notice in the
@@ -78,6 +84,12 @@ impl Resources {
         self.init.get()
     }
 
+    /// This is public only for the admin routes.
+    #[doc(hidden)]
+    pub fn archive(&self) -> Option<ArchiveStatus> {
+        self.backups.archive.status()
+    }
+
     /// Measures the resources. This blocks while the file system does not respond.
     pub fn measure(&self) -> ResourceLevels {
         let expiry = self.tls.get().map(Tls::expiry);
@@ -87,6 +99,9 @@ impl Resources {
         let mut notices = self.notices.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let local = self.backups.local_notice();
         notices.extend(local.map(|message| (ProblemKind::BackupsAreLocal.name().to_owned(), message)));
+        notices.extend(
+            self.backups.archive.notices().into_iter().map(|(kind, text)| (kind.name().to_owned(), text)),
+        );
         let error = self.tls.get().and_then(Tls::file_error);
         let mut obstacles = Vec::from_iter(error.map(|it| format!("the certificates are unusable: {it}")));
         for outlook in self.next_start.get().into_iter().flatten().map(|it| it.outlook()) {
@@ -97,12 +112,15 @@ impl Resources {
             certificate_expiry: expiry.map(|expiry| expiry.certificate.min(expiry.authority)),
             disk_bytes,
             last_backup: self.backups.newest(),
+            archive: self.backups.archive.status(),
             alarms: [
                 expiring,
                 restart_alarm(&obstacles),
                 self.tls.get().and_then(Tls::public_alarm),
                 disk.and_then(|(volume, bytes)| disk_alarm(&volume, bytes)),
                 self.backups.alarm(),
+                self.backups.archive.alarm(),
+                self.drill_alarm.get().cloned(),
             ]
             .into_iter()
             .flatten()

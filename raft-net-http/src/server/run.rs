@@ -179,7 +179,10 @@ async fn shut_down(node: &impl Served, servers: Option<Servers>) -> ShutdownOutc
     tokio::select! {
         biased;
         _ = node.stopped() => {}
-        () = drain(&servers) => {}
+        () = async {
+            drain(&servers).await;
+            servers.archive.flush().await;
+        } => {}
     }
     match node.shutdown().await {
         ShutdownOutcome::Clean => stop(&servers).await,

@@ -3,14 +3,14 @@
 
 use std::{fs, io, path::PathBuf};
 
-use raft_actor::{backup::BackupReader, types::NodeId};
+use raft_actor::{backup::BackupReader, internal::ProblemKind, status::Alarm, types::NodeId};
 
 use super::{
     Settings, Values,
     check::{has_log, has_snapshot},
     is_development,
 };
-use crate::backups::fetch::read_header;
+use crate::backups::fetch::{read_header, verify};
 
 impl Settings {
     /// A program can keep its log in the data directory itself, and a log ignores only hidden files.
@@ -30,6 +30,12 @@ impl Settings {
         let (data, file, recorded) =
             (self.data.display(), marker.display(), fs::read_to_string(&marker).ok());
         let has_data = (self.raft.drill || marker.exists()) && has_log(&self.data);
+        if has_data && !self.raft.drill && values.has_drill {
+            values.report(format!(
+                "drill: the setting is false, but {file} says that the data is that of a drill; to make it \
+                 production, delete that file, and otherwise remove the setting"
+            ));
+        }
         self.raft.drill |= has_data;
         self.raft = self.raft.clone().isolating_drill();
         match recorded.as_deref() {
@@ -57,6 +63,16 @@ impl Settings {
             )),
             _ => {}
         }
+    }
+
+    /// A node that has data needs no backup, but a drill must prove that its backup can be read.
+    pub(super) fn drill_alarm(&self) -> Option<Alarm> {
+        let error: String =
+            verify(self.restore.as_ref().filter(|_| self.raft.drill && !self.witness)?).err()?;
+        Some(ProblemKind::DrillNotRestored.alarm(format!(
+            "This drill serves the data of an earlier start, and {error}. Check the backup, and repeat the \
+             drill in an empty directory."
+        )))
     }
 
     /// Returns whether this node has peers, and no backup shows that they differ from those of its cluster.

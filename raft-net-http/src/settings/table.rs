@@ -33,6 +33,7 @@ const AUTO_WORKERS_MAX: usize = 8;
 /// The settings that are newer than a release. A program may have one of its own with such a name.
 const ADDED: &[&str] = &[
     "apply_inline",
+    "archive_interval",
     "backup_holds_outboxes",
     "backup_interval",
     "backup_keep",
@@ -45,8 +46,10 @@ const ADDED: &[&str] = &[
     "idempotency_keys_max",
     "idempotency_user_keys_max",
     "idle_timeout_ms",
+    "initial_snapshot",
     "interrupt_leader_tasks",
     "large_state_bytes",
+    "log_archive",
     "notify_systemd",
     "public_certs",
     "self_repair",
@@ -282,6 +285,9 @@ table! {
     new("trailing_entries", "10000") => trailing_entries: values.number(name, 0),
         "Number of entries to keep in the log after a snapshot, for followers that are slightly behind. \
          `snapshot_bytes` also limits their size.";
+    new("initial_snapshot", "false") => initial_snapshot: values.flag(name),
+        "Take a snapshot before the first command, and then compact the first log entry. No later build,\n\
+         setting or new node then changes the initial state. Use the same value on every node.";
     new("snapshot_chunk_bytes", "1048576") => snapshot_chunk_bytes: values.number(name, 0),
         "Maximum size of the snapshot data in each message, in bytes. At least 1.";
     new("snapshot_bytes_per_second", "0") => snapshot_bytes_per_second: values.number(name, 0),
@@ -309,6 +315,11 @@ table! {
     new("backup_holds_outboxes", "true") => backup_holds_outboxes: values.flag(name),
         "With shards, hold all deliveries during a backup, so that a restore keeps the events between\n\
          shards. Turn it off only if no outbox writes to a shard. Use the same value on every node.";
+    new("log_archive", "false") => log_archive: values.flag(name),
+        "Also save the log in `backup_to`, so that `replay` can return to any moment since the oldest\n\
+         backup. Nodes with several groups or shards ignore this. Use the same value on every node.";
+    new("archive_interval", "50s") => archive_interval: read_long_duration(values, name),
+        "How long an applied entry waits before the node saves it in the log archive. At least 1s.";
     new("drill", "false") => drill: values.flag(name),
         "Run as a copy of a cluster, for example to try a backup. The node delivers no outbox, runs no\n\
          leader task, and saves no scheduled backup. It ignores `self_repair`, and stays a drill after a\n\

@@ -49,6 +49,8 @@ pub struct Values {
     /// Also has the framework's definitions whose names the program has taken.
     pub(super) all: Vec<Definition>,
     has_certificates: bool,
+    /// Whether a flag, a variable or the file sets `drill`.
+    pub(super) has_drill: bool,
     pub(super) problems: Vec<String>,
     pub(super) origin: Option<Origin>,
     pub(super) is_join_auto: bool,
@@ -73,7 +75,9 @@ impl Values {
             values.keys().filter(is_unknown).map(|name| unknown(name, all)).collect();
         problems.sort();
         let has_certificates: bool = values.get("certs").is_some_and(|certs| !is_unset(certs));
+        let has_drill: bool = values.get("drill").is_some_and(|drill| drill.origin().is_some());
         Values {
+            has_drill,
             values,
             definitions: kept,
             all: all.to_vec(),

@@ -313,7 +313,9 @@ impl OpenLog {
         let interrupted = State::Failed("recovery was interrupted".to_owned());
         match std::mem::replace(&mut self.state, interrupted) {
             State::Locked(locked) => {
-                let (store, state) = locked.recover().inspect_err(|error| {
+                let clean =
+                    |(mut store, state): (Store, LogState)| store.delete_leftovers().map(|()| (store, state));
+                let (store, state) = locked.recover().and_then(clean).inspect_err(|error| {
                     self.state = State::Failed(error.to_string());
                 })?;
                 self.state = State::Recovered(Box::new(store));

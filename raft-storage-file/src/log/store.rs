@@ -369,6 +369,13 @@ impl Store {
         Ok(())
     }
 
+    /// Completes a purge that a crash has interrupted. Its segments can contain erased data.
+    pub(crate) fn delete_leftovers(&mut self) -> Result<(), StorageError> {
+        let count: usize = self.segments.len();
+        self.remove_segments()?;
+        if self.segments.len() < count { self.erase_purged().map(drop) } else { Ok(()) }
+    }
+
     /// Deletes the files of purged segments instead of reusing them. Returns whether one is still in use.
     pub(crate) fn erase_purged(&mut self) -> Result<bool, StorageError> {
         self.purge(self.index.purged)?;

@@ -123,6 +123,7 @@ impl SharedGroupStorage {
         }
         let mut store: SharedStore =
             SharedStore::open(self.disk(), self.layout.clone(), self.identity, self.options.clone())?;
+        store.store.delete_leftovers()?;
         store.protected = self.protected.clone();
         let (closing, closed) = channel();
         let log: Arc<SharedLog> = Arc::new(SharedLog::start(store, self.simulator.clone(), closing)?);

@@ -40,6 +40,8 @@ mod transfer;
 mod apply_failures;
 #[path = "additions/apply_stalls.rs"]
 mod apply_stalls;
+#[path = "additions/archive_hold.rs"]
+mod archive_hold;
 #[path = "additions/backlog.rs"]
 mod backlog;
 #[path = "additions/bootstrap.rs"]
@@ -56,6 +58,8 @@ mod creation;
 mod deferred_snapshots;
 #[path = "additions/failure_reports.rs"]
 mod failure_reports;
+#[path = "additions/first_snapshot.rs"]
+mod first_snapshot;
 #[path = "additions/full_disks.rs"]
 mod full_disks;
 #[path = "additions/healing.rs"]
@@ -86,6 +90,8 @@ mod voter_count;
 pub use self::step::TERM_JUMP_MAX;
 pub(super) use self::{actions::Action, state::Protocol, view::Follower};
 pub(crate) use self::{
+    archive_hold::Unarchived,
+    first_snapshot::ApplicationPart,
     restart::{Contradiction, Obstacle},
     terms_after_restore::{TICK, counter_floor, first_term},
 };

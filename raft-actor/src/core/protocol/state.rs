@@ -6,8 +6,9 @@ use std::{
 };
 
 use super::{
-    apply_failures::Failures, cluster_time::ClusterClock, failure_reports::Reported, full_disks::Space,
-    healing::Damage, leader_first::LeaderFirst, log::Log, progress::Progress, trailing_entries::Trailing,
+    apply_failures::Failures, archive_hold::ArchiveHold, cluster_time::ClusterClock,
+    failure_reports::Reported, first_snapshot::FirstSnapshot, full_disks::Space, healing::Damage,
+    leader_first::LeaderFirst, log::Log, progress::Progress, trailing_entries::Trailing,
 };
 use crate::{
     config::Config,
@@ -42,6 +43,9 @@ pub(crate) struct Protocol {
     pub(super) disk: Disk,
     pub(super) space: Space,
     pub(super) trailing: Trailing,
+    pub(super) first_snapshot: FirstSnapshot,
+    /// `None` unless the process archives this log.
+    pub(super) archive: Option<ArchiveHold>,
 
     pub(super) role: RoleState,
     pub(super) leader: Option<NodeId>,
@@ -294,6 +298,8 @@ pub(super) struct Snapshots {
     /// last snapshot or attempt.
     pub(super) dispatched_bytes: u64,
     pub(super) taken_bytes: u64,
+    /// The number of entries in `dispatched_bytes`.
+    pub(super) dispatched_entries: u64,
     /// `taken_index` and `taken_bytes` before the last attempt.
     pub(super) taken_before_full: (LogIndex, u64),
     /// Until when the node neither retries a snapshot nor takes one for a peer, because the last attempt
@@ -403,6 +409,8 @@ impl Protocol {
             disk: Disk::default(),
             space: Space::default(),
             trailing: Trailing::default(),
+            first_snapshot: FirstSnapshot::default(),
+            archive: None,
             role: RoleState::Follower,
             leader: None,
             leader_contact: may_have_promised.then_some(now),

@@ -53,13 +53,11 @@ impl Protocol {
             Input::Applied { index } => self.applied(index),
             Input::Deadline { at } => self.applying.deadline = at,
             Input::LogRead { reader, entries } => self.log_was_read(reader, entries),
-            Input::PeerDisconnected { peer } => {
-                if let Some(progress) = self.leadership_mut().and_then(|it| it.peers.get_mut(&peer)) {
-                    progress.disconnected();
-                }
-            }
+            Input::PeerDisconnected { peer } => self.peer_disconnected(peer),
             Input::PeerExited { peer } => self.peer_exited(peer),
-            Input::DropTrailing { through } => self.drop_trailing(through),
+            Input::DropTrailing { through } => self.purge_requested(through),
+            Input::Archived { through } => self.release_archived(through),
+            Input::LogSize { bytes } => self.log_measured(bytes),
             Input::TakeSnapshot => self.take_requested_snapshot(),
             Input::SnapshotTaken { snapshot } => self.snapshot_taken(snapshot),
             Input::SnapshotNotTaken => self.snapshot_not_taken(),
@@ -108,6 +106,12 @@ impl Protocol {
             | Input::TakeOver { .. } => {}
         }
         self.report_role();
+    }
+
+    fn peer_disconnected(&mut self, peer: NodeId) {
+        if let Some(progress) = self.leadership_mut().and_then(|it| it.peers.get_mut(&peer)) {
+            progress.disconnected();
+        }
     }
 
     /// Draws all conclusions from the inputs and the time.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Raft;
 use crate::{
     core::{
-        Contradiction, Input, Obstacle,
+        ApplicationPart, Contradiction, Input, Obstacle, Unarchived,
         autopilot::{Autopilot, TurnView},
     },
     entry::SnapshotMeta,
@@ -28,6 +28,8 @@ forward! {
     pub(crate) fn with_unix_time(self, unix_time: Duration) -> Raft;
     pub(crate) fn with_last_applied(self, record: LogId) -> Raft;
     pub(crate) fn with_handover(self, handover: &[u8]) -> Raft;
+    pub(crate) fn with_first_snapshot(self, part: ApplicationPart) -> Raft;
+    pub(crate) fn with_archive(self, has_archive: bool) -> Raft;
 }
 
 forward! {
@@ -61,6 +63,8 @@ forward! {
     // The disk.
     pub(crate) fn stays_full(&self, now: Time) -> bool;
     pub(crate) fn can_replace(&self, index: LogIndex) -> bool;
+    pub(crate) fn has_archive(&self) -> bool;
+    pub(crate) fn unarchived(&self, after: LogIndex) -> Option<Unarchived>;
     pub(crate) fn limited_transfers(&self) -> Option<u64>;
     pub(crate) fn space_report(&self, log_disk: (u64, u64), snapshots: Option<u64>) -> Option<Input>;
 }

@@ -202,15 +202,21 @@ impl Nodes {
             return Ok(());
         }
         let name: &str = &last.name;
+        let archive: String = last.archived_command().map_or(String::new(), |index| {
+            format!(
+                "; the log archive has commands that no backup has, up to entry {index}; to keep them, run your \
+                 program with `replay BACKUP_TO --out FILE`, and pass --restore FILE"
+            )
+        });
         Err(refuse(match chosen {
             None => format!(
                 "`backup_to` has backups of an earlier cluster, so check that the nodes use the right data \
                  directories; to continue from the last-saved backup, pass --restore {name}; to begin \
-                 without its data, pass --despite {name}"
+                 without its data, pass --despite {name}{archive}"
             ),
             Some(_) => format!(
                 "`backup_to` may have a later state than this backup; the last-saved backup is {name}; to \
-                 restore the chosen one anyway, also pass --despite {name}"
+                 restore the chosen one anyway, also pass --despite {name}{archive}"
             ),
         }))
     }

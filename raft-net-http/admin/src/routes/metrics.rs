@@ -19,7 +19,7 @@ use prometheus_client::{
 use raft_actor::{
     FRAMEWORK_VERSION,
     meters::{Histogram, Meters},
-    status::{Backlog, Cause, Health, PeerStatus, Status},
+    status::{ArchiveStatus, Backlog, Cause, Health, PeerStatus, Status},
     types::{ClusterId, Role},
 };
 use raft_actor_protocol::Placeholder;
@@ -348,6 +348,24 @@ pub const METRICS: &[Metric] = &[
     )
     .combined(Combined::Shared),
     Metric::gauge(
+        "raft_archive_start_timestamp_seconds",
+        "The time of the oldest backup from which the log archive has no gap, in seconds since 1970",
+        |node| node.of_archive(|archive| archive.start_seconds),
+    )
+    .combined(Combined::Shared),
+    Metric::gauge(
+        "raft_archive_unsaved_entries",
+        "The applied entries that the node has not archived",
+        |node| node.of_archive(|archive| Some(archive.unsaved_entries)),
+    )
+    .combined(Combined::Shared),
+    Metric::gauge("raft_archive_unsaved_seconds", "How long the oldest of them has waited", |node| {
+        node.of_archive(|archive| Some(archive.unsaved_seconds))
+    })
+    .combined(Combined::Shared),
+    Metric::gauge("raft_drill", "1 if the node runs as a drill", |node| one(f64::from(node.status.is_drill)))
+        .combined(Combined::Shared),
+    Metric::gauge(
         "raft_outbox_waiting_events",
         "Only on the leader: how many events wait for their delivery",
         |node| node.of_outboxes(|backlog| backlog.waiting as f64),
@@ -454,6 +472,10 @@ impl Report {
     fn of_outboxes(&self, value: fn(&Backlog) -> f64) -> Values<f64> {
         let outboxes = self.status.outboxes.iter().filter(|_| self.status.role == Role::Leader);
         each(outboxes.map(|(name, backlog)| (name.replace(['"', '\\', '\n'], "_"), value(backlog))))
+    }
+
+    fn of_archive(&self, value: fn(ArchiveStatus) -> Option<u64>) -> Values<f64> {
+        self.levels.archive.and_then(value).map_or(Vec::new(), |value| one(value as f64))
     }
 
     /// Returns how many more nodes the whole cluster can lose. Returns `None` unless this node leads.

@@ -161,6 +161,7 @@ impl Process {
             evidence.settings = node.known_config().map(Config::common_settings).unwrap_or_default();
         }
         evidence.framework_version = Some(FRAMEWORK_VERSION.to_owned());
+        evidence.archive = self.resources.archive();
         evidence.build = Some(build_id());
         evidence.unix_ms = Some(now());
         evidence

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft_actor::{
     internal::ProblemKind,
     shards::MAP_GROUP,
-    status::{Cause, Evidence, GroupHealth, Health},
+    status::{ArchiveStatus, Cause, Evidence, GroupHealth, Health},
     types::{ClusterId, GroupId, NodeId, ShardId},
 };
 use serde::{Deserialize, Serialize};
@@ -45,6 +45,9 @@ pub struct HealthReport {
     /// Nodes before 0.1.5 neither report it nor pass it on.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub builds: BTreeMap<NodeId, String>,
+    /// What each node that [archives its log](raft_actor::Config::log_archive) knows about the archive.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub archives: BTreeMap<NodeId, ArchiveStatus>,
     /// The [awaited voters](raft_actor::status::GroupHealth::awaited_voters) of each group that has any.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub awaited_voters: BTreeMap<GroupId, BTreeSet<NodeId>>,
@@ -149,6 +152,7 @@ impl HealthReport {
             // Evidence that was derived from statuses has no version, whatever the node runs.
             framework_versions: BTreeMap::new(),
             builds: BTreeMap::new(),
+            archives: BTreeMap::new(),
             awaited_voters: awaited.filter(|(_, nodes)| !nodes.is_empty()).collect(),
             wanted_voters: wanted.filter(|(_, count)| *count > 0).collect(),
             stand_ins: health.groups.values().flat_map(|it| it.stand_ins.clone()).collect(),

@@ -22,6 +22,8 @@ use super::{
 
 /// The version of the format of exports.
 pub(crate) const FORMAT: u32 = 2;
+/// The newest one. Filters for format 2 can depend on its floats, so a program must choose this one.
+pub(crate) const PLAIN_FLOATS_FORMAT: u32 = 3;
 
 /// What a backup says about itself. Exports contain the names of the fields.
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -78,10 +80,7 @@ impl Source {
         let Source { head, mut reader } = self;
         if head.shards.is_none() {
             check_version(head.version, version)?;
-            let sessions = read_sessions(&mut reader)?;
-            let mut mark = Vec::new();
-            reader.by_ref().take(STORE_MARK.len() as u64).read_to_end(&mut mark)?;
-            if mark == STORE_MARK { Form::Store } else { Form::Memory }.check(head.form)?;
+            let (sessions, mark) = check_form(&mut reader, head.form)?;
             visit(Part {
                 shard: None,
                 sessions,
@@ -104,6 +103,13 @@ impl Source {
     }
 }
 
+/// Fails unless the backup of one group has this form. Returns its sessions, and the start of its state.
+pub(super) fn check_form(reader: &mut dyn Read, form: Form) -> Result<(SessionTable, Vec<u8>)> {
+    let (sessions, mut mark) = (read_sessions(reader)?, Vec::new());
+    reader.take(STORE_MARK.len() as u64).read_to_end(&mut mark)?;
+    if mark == STORE_MARK { Form::Store } else { Form::Memory }.check(form).map(|()| (sessions, mark))
+}
+
 fn read_sessions(reader: &mut dyn Read) -> Result<SessionTable> {
     Ok(SessionTable::read_from(reader).map_err(|error| format!("cannot read the backup: {error}"))?)
 }
@@ -120,13 +126,25 @@ pub(crate) enum Content<'a> {
 
 /// Writes a backup. Publishes it if `check` accepts each state that is read back from the file.
 pub(crate) fn write(
-    mut output: Output,
+    output: Output,
     head: Head,
     content: Content<'_>,
     check: &mut dyn FnMut(&mut dyn Read) -> Result<()>,
 ) -> Result<()> {
     // A restore takes nothing but the version from the members, and recognizes its backup by the id.
-    let membership = Box::new(Membership::new([(NodeId(1), String::new())])?.with_version(head.version));
+    let members = Membership::new([(NodeId(1), String::new())])?.with_version(head.version);
+    write_with_members(output, head, members, content, check)
+}
+
+/// With the members of a cluster, the backup counts as a part of its history.
+pub(super) fn write_with_members(
+    mut output: Output,
+    head: Head,
+    members: Membership,
+    content: Content<'_>,
+    check: &mut dyn FnMut(&mut dyn Read) -> Result<()>,
+) -> Result<()> {
+    let membership = Box::new(members);
     let (id, last, time) = (fastrand::u64(1..), LogId::new(head.term, head.index), head.time);
     let snapshot = SnapshotMeta { id, last, time, membership, membership_log_id: last, ..Default::default() };
     let header = Header { cluster_id: head.cluster, node_id: NodeId(1), snapshot };

@@ -1,12 +1,17 @@
 //! jq 1.6 and JavaScript print 2.0 as 2. A field of the type `f64` reads both alike, but a
-//! `serde_json::Value` or an untagged enum does not. An export marks those floats with `$float`, and leaves
-//! the others readable.
+//! `serde_json::Value` or an untagged enum does not. An export marks those floats, and leaves the others
+//! readable. The mark is an object with `$float`, or in format 3 an entry in the field `floats` of the line.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use raft_actor::internal::offline::Fault;
+use raft_actor::internal::offline::{Fault, Token, Tokens};
+use rmp::Marker;
 
-use super::{json, packing::Packed};
+use super::{
+    Result, json,
+    lines::Line,
+    packing::{Packed, begin, pack, set_count},
+};
 
 /// Decodes a value, and encodes it again.
 pub(super) type Import<'a> = &'a mut dyn FnMut(&[u8]) -> Result<Vec<u8>, Fault>;
@@ -43,5 +48,95 @@ impl WholeFloats {
     pub(super) fn mark(&self, name: &str, number: f64) -> Option<String> {
         let ((bits, known), _) = self.0.range((number.to_bits(), name.to_owned())..).next()?;
         (*bits == number.to_bits() && (name.is_empty() || name == known)).then(|| json::marked_float(number))
+    }
+}
+
+const FIELD: &str = "floats";
+
+/// jq keeps the digits of an integer up to this one.
+const EXACT_MAX: f64 = (1_u64 << 53) as f64;
+
+/// The whole floats of one line, by the name of the innermost field around them. A filter can add or remove
+/// items of a list, so their positions would not do.
+#[derive(Default)]
+pub(super) struct ListedFloats {
+    floats: BTreeMap<String, BTreeSet<i64>>,
+    /// The same for the integers of the line, once a float needs them.
+    integers: Option<BTreeSet<(String, i64)>>,
+}
+
+impl ListedFloats {
+    /// Returns `false` if an import could not tell the float from an integer in these `fields`.
+    pub(super) fn add(&mut self, name: &str, number: f64, fields: &[(&str, &[u8])]) -> bool {
+        let integers = self.integers.get_or_insert_with(|| {
+            let mut integers = BTreeSet::new();
+            let mut note = |name: &str, integer: i64| {
+                integers.insert((name.to_owned(), integer));
+                false
+            };
+            // The export itself reports a malformed value.
+            fields.iter().for_each(|(field, value)| {
+                _ = copy(&mut Tokens(value), field, field, &mut Vec::new(), &mut note)
+            });
+            integers
+        });
+        let is_exact: bool = number.abs() < EXACT_MAX && (number != 0.0 || number.is_sign_positive());
+        let is_clear: bool = is_exact && !integers.contains(&(name.to_owned(), number as i64));
+        if is_clear {
+            self.floats.entry(name.to_owned()).or_default().insert(number as i64);
+        }
+        is_clear
+    }
+
+    pub(super) fn write(&self, line: &mut String) {
+        if !self.floats.is_empty() {
+            line.extend([",\"", FIELD, "\":", &serde_json::json!(self.floats).to_string()]);
+        }
+    }
+
+    /// Removes the field `floats` from a line, and turns the integers that it lists into floats.
+    pub(super) fn restore(number: u64, object: Vec<u8>) -> Result<Vec<u8>> {
+        let line = Line::new(number, &object)?;
+        let Some(floats) = line.optional::<BTreeMap<String, BTreeSet<i64>>>(FIELD)? else {
+            return Ok(object);
+        };
+        let mut is_float =
+            |name: &str, integer: i64| floats.get(name).is_some_and(|it| it.contains(&integer));
+        let (mut out, others) = (Vec::new(), line.fields.iter().filter(|(field, _)| *field != FIELD));
+        set_count(others.clone().count() as u32, begin(Marker::Map32, &mut out), &mut out);
+        for (field, value) in others {
+            out.extend(pack(field));
+            copy(&mut Tokens(value), field, field, &mut out, &mut is_float)?;
+        }
+        Ok(out)
+    }
+}
+
+/// Copies a value in the `field` of a line. `is_float` gets each integer with the innermost name around it.
+fn copy(
+    tokens: &mut Tokens<'_>,
+    field: &str,
+    name: &str,
+    out: &mut Vec<u8>,
+    is_float: &mut dyn FnMut(&str, i64) -> bool,
+) -> Result<(), Fault> {
+    let (before, token) = (tokens.0, tokens.next()?);
+    let integer: Option<i64> = match token {
+        Token::U64(number) => number.try_into().ok(),
+        Token::I64(number) => Some(number),
+        _ => None,
+    };
+    match integer.filter(|integer| is_float(name, *integer)) {
+        Some(integer) => out.extend(pack(&(integer as f64))),
+        None => out.extend_from_slice(&before[..before.len() - tokens.0.len()]),
+    }
+    match token {
+        Token::Array(count) => (0..count).try_for_each(|_| copy(tokens, field, name, out, is_float)),
+        Token::Map(count) => (0..count).try_for_each(|_| {
+            let key: &str = if let Token::Str(key) = tokens.peek()? { key } else { name };
+            let name: &str = if key.is_empty() { field } else { key };
+            (0..2).try_for_each(|_| copy(tokens, field, name, out, is_float))
+        }),
+        _ => Ok(()),
     }
 }

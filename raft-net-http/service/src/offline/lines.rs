@@ -16,7 +16,13 @@ use raft_actor_client::printable;
 use serde::{Serialize, de::DeserializeOwned};
 
 pub(crate) use super::packing::pack;
-use super::{Result, counts::Counts, floats::WholeFloats, json, packing::Packed};
+use super::{
+    Result,
+    counts::Counts,
+    floats::{ListedFloats, WholeFloats},
+    json,
+    packing::Packed,
+};
 
 /// Writes lines.
 pub(crate) struct Lines<'a> {
@@ -31,20 +37,27 @@ pub(crate) struct Lines<'a> {
     pub(crate) omitted: BTreeMap<String, u64>,
     /// The floats to mark in the last value that was checked.
     pub(super) floats: WholeFloats,
+    pub(super) has_plain_floats: bool,
 }
 
 impl<'a> Lines<'a> {
     pub(super) fn new(out: &'a mut dyn Write, is_exact: bool) -> Lines<'a> {
         let (counts, omitted, floats) = Default::default();
-        Lines { out, is_exact, shard: None, sorts: false, counts, omitted, floats }
+        Lines { out, is_exact, shard: None, sorts: false, counts, omitted, floats, has_plain_floats: false }
     }
 
     pub(crate) fn write(&mut self, fields: &[(&str, &[u8])]) -> Result<()> {
         let mut text = self.shard.map_or(String::new(), |shard| format!(r#","shard":{shard}"#));
-        for (name, value) in fields {
-            text.extend([",\"", name, "\":"]);
-            json::write(value, self.sorts, &mut text, &mut |name, number| self.floats.mark(name, number))?;
+        let mut listed = ListedFloats::default();
+        for (field, value) in fields {
+            text.extend([",\"", field, "\":"]);
+            json::write(value, self.sorts, &mut text, &mut |name, number| {
+                let marked: String = self.floats.mark(name, number)?;
+                let name: &str = if name.is_empty() { field } else { name };
+                (!(self.has_plain_floats && listed.add(name, number, fields))).then_some(marked)
+            })?;
         }
+        listed.write(&mut text);
         self.counts.add(fields);
         text.replace_range(..1, "{");
         if !text.bytes().all(|byte| byte < 0x7F) {
@@ -158,6 +171,7 @@ pub(super) fn read(file: impl Read, visit: &mut dyn FnMut(Line<'_>) -> Result<()
             true => format!("cannot read the file: {error}"),
             false => format!("line {number} is not valid JSON: {error}"),
         })?;
+        let object: Vec<u8> = ListedFloats::restore(number, object).map_err(in_line(number))?;
         Line::new(number, &object).and_then(&mut *visit).map_err(in_line(number))?;
     }
     Ok(())

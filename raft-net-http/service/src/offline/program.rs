@@ -6,7 +6,10 @@ use std::path::Path;
 
 use raft_actor::{
     BatchStateMachine, Encoding, Sharded, SnapshotView,
-    internal::offline::{self, Fault, Recode, Replayer, misplaced_event, recode},
+    internal::{
+        offline::{self, Fault, Recode, Replayer, decode_edited, misplaced_event, recode},
+        request_hash,
+    },
     state_machine::{Codec, Records},
 };
 use serde::{Deserialize, Serialize};
@@ -21,6 +24,9 @@ pub(crate) struct Program {
     pub(super) version: u32,
     pub(super) encoding: Encoding,
     pub(super) output: Recode,
+    /// Decodes an output from text, and hashes it. The order of a set or a map does not count.
+    pub(super) output_hash: fn(&[u8]) -> Option<u64>,
+    pub(crate) has_plain_floats: bool,
     pub(super) data: Data,
 }
 
@@ -79,7 +85,9 @@ impl Program {
     }
 
     fn new<M: BatchStateMachine>(version: u32, data: Data) -> Program {
-        Program { version, encoding: M::ENCODING, output: recode::<M::Output>, data }
+        let output_hash = |bytes: &[u8]| request_hash(&decode_edited::<M::Output>(bytes).ok()?).ok();
+        let (encoding, output) = (M::ENCODING, recode::<M::Output>);
+        Program { version, encoding, output, output_hash, has_plain_floats: false, data }
     }
 
     pub(super) fn form(&self) -> Form {

@@ -1,19 +1,24 @@
 //! The subcommand `replay`.
 
+mod archive;
+mod comparison;
+
 use std::{
     io::{self, Write},
     path::{Path, PathBuf},
 };
 
 use raft_actor::{
-    GroupId, LogId, LogIndex, StateMachineError,
-    entry::{LogState, SnapshotMeta},
+    ClusterId, GroupId, LogId, LogIndex, Membership, NodeId, StateMachineError,
+    entry::{Entry, LogState, Payload, SnapshotMeta},
     internal::offline::{ReplayFailure, Replayed, Replayer, Token, Tokens, without_mark},
     shards::MAP_GROUP,
 };
+use raft_net_http::internal::{Archive, parse_time};
 use raft_storage_file::internal::{StoppedGroup, open_stopped};
 use tokio::runtime;
 
+use self::comparison::Comparison;
 use super::{
     Result,
     backups::{self, Content, FORMAT, Head, Source, saved},
@@ -28,57 +33,62 @@ const READ_BYTES: u64 = 1 << 20;
 
 #[derive(clap::Args)]
 pub(super) struct Options {
-    /// A copy of the data directory of a node. For a backup, only checks that this build can read it
+    /// A copy of the data directory of a node, or the value of `backup_to`. For a backup, only checks that
+    /// this build can read it
     #[arg(value_name = "DIRECTORY")]
     source: PathBuf,
     /// Begin with this backup, from which on the log must be complete
     #[arg(long, value_name = "BACKUP")]
     from: Option<PathBuf>,
     /// Stop before the entry with this index
-    #[arg(long, value_name = "INDEX", requires = "out")]
+    #[arg(long, value_name = "INDEX")]
     until: Option<u64>,
-    /// Write the state before that entry to this new backup
-    #[arg(long, value_name = "BACKUP", requires = "until")]
+    /// In the log archive, stop at this time, such as 2027-01-04T15:30:00+01:00
+    #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "until")]
+    until_time: Option<u64>,
+    /// Write the state at that point to this new backup. The log archive needs no point, and then gives its end
+    #[arg(long, value_name = "BACKUP")]
     out: Option<PathBuf>,
+    /// Write that backup although another build has applied the archived commands
+    #[arg(long, requires = "out")]
+    other_build: bool,
     /// Apply the log with the version of this build in force
-    #[arg(long, conflicts_with = "until")]
+    #[arg(long, conflicts_with = "out")]
     new_version: bool,
+    /// Print only the commands whose results differ from those in this output of an earlier replay, and fail
+    /// if there are any
+    #[arg(long, value_name = "FILE", conflicts_with = "out")]
+    against: Option<PathBuf>,
 }
 
 pub(super) fn run(mut program: Program, options: &Options, out: &mut dyn Write) -> Result<String> {
-    let has_range = options.from.is_some() || options.until.is_some();
-    if !options.source.is_dir() {
+    let is_archive: bool = Archive::is_at(&options.source);
+    let has_range = options.from.is_some() || options.until.is_some() || options.out.is_some();
+    if !is_archive && options.until_time.is_some() {
+        return Err(
+            "only the log archive has times; name `backup_to` first, or pass an index with --until".into()
+        );
+    }
+    if !is_archive && !options.source.is_dir() {
         let input = Input::open(&options.source)?;
-        return match has_range {
+        return match has_range || options.against.is_some() {
             true => Err("only a data directory has a log; name it first, and a backup with --from".into()),
             false => check_backup(&mut program, &input).map(|()| "this build can read the backup".to_owned()),
         };
     }
-    let (form, version, groups) = (program.form(), program.version, open_stopped(&options.source)?);
-    if groups.iter().any(|it| it.group.is_some()) != (form == Form::Shards) {
-        if form == Form::Shards { Form::Memory } else { Form::Shards }.check(form)?;
+    if !is_archive && options.until.is_some() != options.out.is_some() {
+        return Err("with a data directory, --until and --out need each other".into());
     }
-    if has_range && form == Form::Shards {
-        return Err("--from and --until need one Raft group, because each group has its own indexes".into());
-    }
-    let output = options.out.as_deref().map(Output::create).transpose()?;
+    let (form, version, data) = (program.form(), program.version, Some(program.data));
+    let comparison =
+        options.against.as_deref().map(|it| Comparison::read(it, program.output_hash)).transpose()?;
     let lines = Lines { sorts: true, ..Lines::new(out, false) };
-    let mut replay = Replay { options, form, version, output, lines, commands: 0, data: Some(program.data) };
-    runtime::Builder::new_current_thread().build()?.block_on(async {
-        let mut summaries = Vec::new();
-        for stored in groups.into_iter().filter(|it| it.group != Some(MAP_GROUP)) {
-            let place = stored.group.map_or(String::new(), |group| format!("group {group}: "));
-            // An error of standard output keeps its kind.
-            let explain =
-                |it: StateMachineError| if it.is::<io::Error>() { it } else { format!("{place}{it}").into() };
-            summaries.push(format!("{place}{}", replay.group(stored).await.map_err(explain)?));
-        }
-        if replay.commands == 0 && options.until.is_none() {
-            let reasons = summaries.iter().map(|it| format!("; {it}")).collect::<String>();
-            return Err(format!("the replay proves nothing, because it has met no command{reasons}").into());
-        }
-        Ok(summaries.join("\n"))
-    })
+    let mut replay = Replay { options, form, version, output: None, lines, comparison, commands: 0, data };
+    let summary: String = if is_archive { replay.archive()? } else { replay.directory(has_range)? };
+    match replay.comparison {
+        Some(comparison) => Ok(format!("{summary}\n{}", comparison.verdict()?)),
+        None => Ok(summary),
+    }
 }
 
 fn check_backup(program: &mut Program, input: &Input) -> Result<()> {
@@ -96,6 +106,7 @@ struct Replay<'a> {
     version: u32,
     output: Option<Output>,
     lines: Lines<'a>,
+    comparison: Option<Comparison>,
     /// The applied commands of all groups so far.
     commands: u64,
     /// A state in memory serves only one replayer.
@@ -103,6 +114,37 @@ struct Replay<'a> {
 }
 
 impl Replay<'_> {
+    fn directory(&mut self, has_range: bool) -> Result<String> {
+        let (form, options, groups) = (self.form, self.options, open_stopped(&self.options.source)?);
+        if groups.iter().any(|it| it.group.is_some()) != (form == Form::Shards) {
+            if form == Form::Shards { Form::Memory } else { Form::Shards }.check(form)?;
+        }
+        if has_range && form == Form::Shards {
+            return Err(
+                "--from and --until need one Raft group, because each group has its own indexes".into()
+            );
+        }
+        self.output = options.out.as_deref().map(Output::create).transpose()?;
+        runtime::Builder::new_current_thread().build()?.block_on(async {
+            let mut summaries = Vec::new();
+            for stored in groups.into_iter().filter(|it| it.group != Some(MAP_GROUP)) {
+                let place = stored.group.map_or(String::new(), |group| format!("group {group}: "));
+                // An error of standard output keeps its kind.
+                let explain = |it: StateMachineError| {
+                    if it.is::<io::Error>() { it } else { format!("{place}{it}").into() }
+                };
+                summaries.push(format!("{place}{}", self.group(stored).await.map_err(explain)?));
+            }
+            if self.commands == 0 && options.until.is_none() {
+                let reasons = summaries.iter().map(|it| format!("; {it}")).collect::<String>();
+                return Err(
+                    format!("the replay proves nothing, because it has met no command{reasons}").into()
+                );
+            }
+            Ok(summaries.join("\n"))
+        })
+    }
+
     async fn group(&mut self, mut stored: StoppedGroup) -> Result<String> {
         let log: LogState = stored.log.recover().await?;
         let newest = match &stored.snapshots {
@@ -117,7 +159,7 @@ impl Replay<'_> {
             if is_store { Form::Store } else { Form::Memory }.check(self.form)?;
         }
         versions.try_for_each(|it| check_version(it.version(), self.version))?;
-        let mut replayer = self.start(&stored, &log, newest.as_ref()).await?;
+        let mut replayer = self.start(&mut stored, &log, newest.as_ref()).await?;
         let start: LogId = replayer.contained().last;
         // After an interrupted install, the log ends before the state.
         let end = if log.terms.contains(start) { log.last().index } else { start.index };
@@ -129,17 +171,13 @@ impl Replay<'_> {
         self.commands += commands;
         let view = replayer.snapshot()?;
         if let (Some(output), Some(path)) = (self.output.take(), &self.options.out) {
-            let head = self.head(&stored, replayer.contained())?;
+            let head = self.head(stored.owner.cluster_id, replayer.contained())?;
             let content = Content::Single(view.ok_or("the state machine has no snapshots")?);
             // The view has read itself back.
             return backups::write(output, head, content, &mut |_| Ok(())).map(|()| saved(path, head));
         }
         view.map_or(Ok(()), |view| view(&mut io::sink()))?;
-        // A deadline or a hidden change shows in no output.
-        if let Some(hash) = replayer.digest()? {
-            let fields = [("group", &pack(&stored.group)[..]), ("digest", &pack(&format!("{hash:016x}")))];
-            self.lines.write(&fields[usize::from(stored.group.is_none())..])?;
-        }
+        self.print_digest(stored.group, &mut replayer)?;
         self.check_start(replayer, &stored, newest.as_ref(), start).await?;
         let hint = match start.index > log.purged().index && self.form != Form::Shards {
             true if log.purged().index.0 == 0 && self.options.from.is_some() => {
@@ -156,13 +194,17 @@ impl Replay<'_> {
     /// Returns the oldest state from which the log continues.
     async fn start(
         &mut self,
-        stored: &StoppedGroup,
+        stored: &mut StoppedGroup,
         log: &LogState,
         newest: Option<&SnapshotMeta>,
     ) -> Result<Replayer> {
         let is_whole = log.purged().index.0 == 0 && newest.is_none_or(|it| log.terms.contains(it.last));
         let full = newest.filter(|it| !it.without_state);
-        let has_start = self.options.from.is_some() || is_whole || full.is_some();
+        // With `initial_snapshot`, a store lacks only the first entry, which has nothing but the members.
+        let is_young = self.form == Form::Store
+            && log.purged().index.0 == 1
+            && newest.is_none_or(|it| log.terms.contains(it.last));
+        let has_start = self.options.from.is_some() || is_whole || is_young || full.is_some();
         let mut replayer = self.replayer(!has_start)?;
         if let Some(path) = &self.options.from {
             let Source { head, mut reader } =
@@ -171,6 +213,7 @@ impl Replay<'_> {
             let members = log.memberships.last().map(|(_, it)| it).or(newest.map(|it| &*it.membership));
             if head.cluster != stored.owner.cluster_id
                 || members.is_some_and(|it| it.genesis() != snapshot.membership.genesis())
+                || !is_of_log(&snapshot, stored, log, newest).await?
             {
                 return Err(format!("{} is the backup of another cluster", path.display()).into());
             }
@@ -185,6 +228,10 @@ impl Replay<'_> {
             replayer
                 .restore(&snapshot, &mut reader)
                 .map_err(|error| format!("cannot read the backup: {error}"))?;
+        } else if is_young {
+            let members = Box::new(Membership::new([(NodeId(1), String::new())])?);
+            let first = [Entry::new(log.purged(), Payload::Membership(members))];
+            replayer.apply(&first, 0, &mut drop).map_err(explain)?;
         } else if let Some(snapshot) = full.filter(|_| !is_whole) {
             restore(&mut replayer, stored, snapshot).await?;
         } else if replayer.contained().last.index < log.purged().index {
@@ -247,15 +294,31 @@ impl Replay<'_> {
             let (entries, mut applied) = (stored.log.read(next, last, READ_BYTES).await?, Vec::new());
             let result = replayer.apply(&entries, version, &mut |command| applied.push(command));
             commands += applied.len() as u64;
-            applied.into_iter().try_for_each(|command| self.print(stored.group, command))?;
+            applied.into_iter().try_for_each(|command| self.print(stored.group, None, command))?;
             result.map_err(explain)?;
         }
         Ok(commands)
     }
 
+    /// A deadline or a hidden change shows in no output.
+    fn print_digest(&mut self, group: Option<GroupId>, replayer: &mut Replayer) -> Result<()> {
+        let Some(digest) = replayer.digest()?.map(|hash| pack(&format!("{hash:016x}"))) else {
+            return Ok(());
+        };
+        match &mut self.comparison {
+            Some(comparison) => comparison.compare_digest(group, &digest),
+            None => self.lines.write(
+                &[("group", &pack(&group)[..]), ("digest", &digest)][usize::from(group.is_none())..],
+            )?,
+        }
+        Ok(())
+    }
+
+    /// Only a line from the log archive has a `time`.
     fn print(
         &mut self,
         group: Option<GroupId>,
+        time: Option<&[u8]>,
         Replayed { id, command, output }: Replayed<'_>,
     ) -> Result<()> {
         let (name, output) = match output {
@@ -270,8 +333,19 @@ impl Replay<'_> {
             }
         };
         let (place, index, command) = (pack(&group), pack(&id.index), command_value(command));
-        let fields = [("group", &place[..]), ("index", &index), ("command", &command), (name, &output)];
-        match self.lines.write(&fields[usize::from(group.is_none())..]) {
+        let before = match self.comparison.as_mut().map(|it| it.compare(group, id.index, name, &output)) {
+            Some(None) => return Ok(()),
+            before => before.flatten(),
+        };
+        let (group, time) = (group.map(|_| ("group", &place[..])), time.map(|time| ("time", time)));
+        let result = [
+            Some(("command", &command[..])),
+            Some((name, &output)),
+            before.as_deref().map(|it| ("before", it)),
+        ];
+        let fields =
+            Vec::from_iter([group, Some(("index", &index)), time].into_iter().chain(result).flatten());
+        match self.lines.write(&fields) {
             Err(error) if !error.is::<io::Error>() => {
                 self.lines.write(&[("index", &index), ("error", &pack(&error.to_string()))])
             }
@@ -279,14 +353,36 @@ impl Replay<'_> {
         }
     }
 
-    fn head(&self, stored: &StoppedGroup, contained: &SnapshotMeta) -> Result<Head> {
+    fn head(&self, cluster: ClusterId, contained: &SnapshotMeta) -> Result<Head> {
         if contained.membership.is_first_layout() {
             return Err("that entry is from release 0.1.0; choose a later one".into());
         }
         let (LogId { term, index }, version) = (contained.last, contained.membership.version());
-        let (form, cluster, time) = (self.form, stored.owner.cluster_id, contained.time);
+        let (form, time) = (self.form, contained.time);
         Ok(Head { format: FORMAT, form, cluster, term, index, time, version, shards: None })
     }
+}
+
+/// Clusters that have started empty with the same settings have the same genesis, terms and indexes. But they
+/// have other disks, and their entries have other times.
+async fn is_of_log(
+    backup: &SnapshotMeta,
+    stored: &mut StoppedGroup,
+    log: &LogState,
+    newest: Option<&SnapshotMeta>,
+) -> Result<bool> {
+    let disks = |members: &Membership| {
+        Vec::from_iter(members.nodes().map(|it| members.incarnation(it)).filter(|it| *it != 0))
+    };
+    let all = log.memberships.iter().map(|(_, it)| it).chain(newest.map(|it| &*it.membership));
+    let (ours, theirs) = (Vec::from_iter(all.flat_map(disks)), disks(&backup.membership));
+    let index: LogIndex = backup.last.index;
+    let has_entry: bool = index > log.purged().index && log.terms.contains(backup.last);
+    let has_same_time = !has_entry
+        || stored.log.read(index, index, READ_BYTES).await?.iter().all(|it| it.time == backup.time);
+    let shares_disk: bool = ours.is_empty() || theirs.is_empty() || ours.iter().any(|it| theirs.contains(it));
+    // A backup from before the log gets a more helpful error.
+    Ok(has_same_time && (shares_disk || !log.terms.contains(backup.last)))
 }
 
 fn has_database(data: &Path) -> bool {

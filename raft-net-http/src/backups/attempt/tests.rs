@@ -25,8 +25,8 @@ struct Site {
 }
 
 impl Destination for Site {
-    fn list(&self) -> io::Result<Vec<String>> {
-        Directory::new(self.path.path(), "test").list()
+    fn visit(&self, visit: &mut dyn FnMut(&str)) -> io::Result<()> {
+        Directory::new(self.path.path(), "test").visit(visit)
     }
 
     fn check_writable(&self, name: &str) -> io::Result<()> {
@@ -93,6 +93,7 @@ impl Site {
             now,
             interval_seconds,
             keep: 2,
+            wanted: None,
             memory: &mut memory,
             report: &drop,
         });

@@ -58,7 +58,9 @@ impl StorageWarnings {
         }
         let is_news = storage == Scrubbed::Log || raft.snapshot_needs().has_database;
         let report = raft.space_report(self.log_space.unwrap_or((u64::MAX, 0)), self.snapshot_space);
-        damage.into_iter().chain(report.filter(|_| is_news))
+        let size =
+            (storage == Scrubbed::Log && raft.has_archive()).then_some(Input::LogSize { bytes: log_bytes });
+        damage.into_iter().chain(report.filter(|_| is_news)).chain(size)
     }
 
     /// Records the error of a log that has no space, or its end.

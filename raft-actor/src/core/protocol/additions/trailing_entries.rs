@@ -43,7 +43,12 @@ impl Protocol {
         }
     }
 
-    pub(super) fn drop_trailing(&mut self, through: LogIndex) {
+    pub(super) fn purge_requested(&mut self, through: LogIndex) {
+        self.drop_trailing(through);
+        self.release_archived(through);
+    }
+
+    fn drop_trailing(&mut self, through: LogIndex) {
         self.trailing.excess_through = self.trailing.excess_through.max(through);
     }
 

@@ -4,6 +4,7 @@ use super::state::{Applying, Protocol};
 use crate::{
     config::Config,
     core::{Effect, LogReader},
+    entry::Entries,
     types::{LogIndex, Term},
 };
 
@@ -63,6 +64,7 @@ impl Protocol {
     /// Sends committed entries to the state machine, as long as it has room for them. Sends each entry once,
     /// in order, unless the state machine fails and drops it.
     pub(super) fn apply_committed(&mut self) {
+        self.take_first_snapshot();
         // An entry must also be on this node's own disk. Otherwise, a crash could leave the state machine
         // ahead of the log.
         let last = self.commit_index.min(self.log.flushed());
@@ -80,14 +82,30 @@ impl Protocol {
             let Some(entries) = self.read_log(LogReader::Applier, first, last, bytes_max) else { return };
             // A hold can have arrived while the disk was reading.
             let entries = entries.slice(0, entries.len().min((last.0 - self.dispatched_index.0) as usize));
-            let bytes = entries.size_bytes();
-            self.mark_log_size();
-            self.dispatched_index = LogIndex(self.dispatched_index.0 + entries.len() as u64);
-            self.applying.batches.push_back((self.dispatched_index, bytes));
-            self.applying.bytes += bytes;
-            self.snapshots.dispatched_bytes += bytes;
-            self.effects.push(Effect::Apply(entries));
+            match self.count_before_first_snapshot(&entries) {
+                Some(count) => {
+                    self.dispatch(entries.slice(0, count));
+                    self.take_first_snapshot();
+                    self.dispatch(entries.slice(count, entries.len()));
+                }
+                None => self.dispatch(entries),
+            }
         }
+    }
+
+    #[inline]
+    fn dispatch(&mut self, entries: Entries) {
+        if entries.is_empty() {
+            return;
+        }
+        let bytes = entries.size_bytes();
+        self.mark_log_size();
+        self.dispatched_index = LogIndex(self.dispatched_index.0 + entries.len() as u64);
+        self.applying.batches.push_back((self.dispatched_index, bytes));
+        self.applying.bytes += bytes;
+        self.snapshots.dispatched_bytes += bytes;
+        self.snapshots.dispatched_entries += entries.len() as u64;
+        self.effects.push(Effect::Apply(entries));
     }
 
     /// Called when the state machine has applied all entries up to `index`.

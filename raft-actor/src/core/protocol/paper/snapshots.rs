@@ -174,6 +174,7 @@ impl Protocol {
         self.snapshots.failure.take_if(|failure| !(failure.is_full && snapshot.without_state));
         self.keep_latest(snapshot);
         self.limit_trailing_bytes();
+        self.limit_unmeasured_hold();
     }
 
     /// Remembers the snapshot if it is newer than the latest one, or if only this one has an intact state.
@@ -198,8 +199,9 @@ impl Protocol {
         let latest_id = latest.id;
         let mut covered = self.before_trailing(latest.last.index);
         if covered > self.log.purged().index {
-            covered = covered.min(self.retention_limit());
+            covered = covered.min(self.retention_limit()).min(self.archive_limit());
         }
+        covered = covered.max(self.obsolete_first_entry());
         // Damaged entries are of no use to any peer.
         covered = covered.max(self.snapshots.damage.last_within(latest.last.index));
         // The leader's snapshot may cover entries that this node has in its log, but has not applied yet.

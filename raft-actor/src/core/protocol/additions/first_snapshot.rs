@@ -1,0 +1,75 @@
+//! The initial state as a stored fact, with `initial_snapshot`.
+//!
+//! A replica that applies the log from its first entry begins with the initial state of its own build, so
+//! another build can give acknowledged commands other results. So a node takes a snapshot when it reaches the
+//! first command, and then compacts the first entry. A new replica then needs that snapshot.
+//!
+//! A log without commands stays whole, because it must still count as [empty](super::bootstrap).
+
+use super::state::Protocol;
+use crate::{
+    core::Effect,
+    entry::{Entry, Payload},
+    types::LogIndex,
+};
+
+/// Returns the command of the application in a command of the log, if there is one.
+pub(crate) type ApplicationPart = fn(&[u8]) -> Option<&[u8]>;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) enum FirstSnapshot {
+    #[default]
+    Unneeded,
+    AwaitsCommand(ApplicationPart),
+    Due,
+}
+
+impl Protocol {
+    /// Call this once the core knows what the state contains.
+    pub(crate) fn with_first_snapshot(mut self, part: ApplicationPart) -> Protocol {
+        self.first_snapshot = match self.config.initial_snapshot && self.snapshots.enabled {
+            false => FirstSnapshot::Unneeded,
+            // A database has applied its commands in an earlier run.
+            true if self.dispatched_index.0 > 0 && !self.log.has_only_elections() => FirstSnapshot::Due,
+            true => FirstSnapshot::AwaitsCommand(part),
+        };
+        self
+    }
+
+    /// If the next entries contain the first command, returns how many of them precede the snapshot. A
+    /// command of the framework does, because the first one of a data group creates its shards.
+    pub(super) fn count_before_first_snapshot(&mut self, entries: &[Entry]) -> Option<usize> {
+        let FirstSnapshot::AwaitsCommand(part) = self.first_snapshot else { return None };
+        for (position, entry) in entries.iter().enumerate() {
+            if let Payload::Command(command) = &entry.payload {
+                self.first_snapshot = FirstSnapshot::Due;
+                return Some(position + usize::from(part(command).is_none()));
+            }
+        }
+        None
+    }
+
+    /// The applier takes the snapshot after the entries that it has received so far.
+    #[inline]
+    pub(super) fn take_first_snapshot(&mut self) {
+        if !matches!(self.first_snapshot, FirstSnapshot::Due) {
+            return;
+        }
+        if self.snapshots.latest.is_some() || self.snapshots.is_unsupported {
+            self.first_snapshot = FirstSnapshot::Unneeded;
+        } else if self.can_take_snapshot()
+            && self.snapshots.failure.is_none()
+            && self.dispatched_index.0 > 0
+            && !self.log.is_first_layout_after(self.dispatched_index)
+            && !(self.has_lost_state || self.failures.is_rebuilding)
+        {
+            self.take_snapshot(Effect::TakeSnapshot);
+        }
+    }
+
+    /// Returns the entry that must leave the log once a snapshot covers it, or 0.
+    pub(super) fn obsolete_first_entry(&self) -> LogIndex {
+        let is_whole: bool = self.config.initial_snapshot && self.log.purged().index.0 == 0;
+        LogIndex(u64::from(is_whole && !self.log.has_only_elections()))
+    }
+}
