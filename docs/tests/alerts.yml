@@ -202,14 +202,14 @@ tests:
         eval_time: 15m
         exp_samples:
           - { labels: '{alertname="RaftAlarm",alarm="backup_overdue"}', value: 1 }
-  - name: no node archives its log, and one node still does
+  - name: one node does not archive its log
     interval: 1m
     input_series:
       - { series: 'raft_has_leader{job="a",instance="1"}', values: 1x20 }
       - { series: 'raft_archive_unsaved_seconds{job="a",instance="1"}', values: 0+60x20 }
-      - { series: 'raft_archive_unsaved_seconds{job="a",instance="2"}', values: 0+60x20 }
+      - { series: 'raft_archive_unsaved_seconds{job="a",instance="2"}', values: 0x20 }
       - { series: 'raft_has_leader{job="b",instance="1"}', values: 1x20 }
-      - { series: 'raft_archive_unsaved_seconds{job="b",instance="1"}', values: 0+60x20 }
+      - { series: 'raft_archive_unsaved_seconds{job="b",instance="1"}', values: 20x20 }
       - { series: 'raft_archive_unsaved_seconds{job="b",instance="2"}', values: 40x20 }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})

@@ -36,8 +36,8 @@ fn a_log_opens_beside_old_segments_and_removes_them() {
             inspect(&(Arc::new(copy.clone()) as Arc<dyn Disk>), Path::new(FOLDER)).unwrap().verdict();
         assert_eq!(verdict, Verdict::Valid, "copy {number}");
         assert_eq!(Model::open(&copy).unwrap(), model, "copy {number}");
-        // From then on, the copy has complete segments that continue each other. The next purge removes them.
-        assert!(number >= 12 || segments(&copy) == segments(&disk), "copy {number}");
+        // The later copies have complete segments that continue each other, as after a crash in a purge.
+        assert_eq!(segments(&copy), segments(&disk), "copy {number}");
     }
 }
 

@@ -166,3 +166,24 @@ fn no_secret_reaches_the_log_the_status_or_an_error() {
         assert_eq!(outputs.iter().flat_map(|output| output.lines()).find(|line| line.contains(secret)), None);
     }
 }
+
+#[test]
+#[ignore = "needs rclone"]
+fn the_log_archive_in_a_bucket_outlasts_a_hang_and_expires() {
+    in_bucket(|place, server| {
+        let flags = ["--log-archive", "--archive-interval=1s", "--backup-keep=2", "--snapshot-entries=10"];
+        let cluster = place.start("serve", 1, &flags);
+        let archive = Place::directory(place.files.join("archive"));
+        let first = wait_for(TIMEOUT, "a file", || archive.names("cluster1-").into_iter().next());
+        server.signal("STOP");
+        (0..50).for_each(|key| assert_eq!(cluster.put(1, &key.to_string(), "value").0, 200));
+        let await_status = |words| {
+            wait_until(TIMEOUT, words, || raftctl(&cluster, "status").is_ok_and(|it| it.contains(words)))
+        };
+        await_status("The log archive lacks this node's entries");
+        server.signal("CONT");
+        await_status("and has every entry");
+        wait_until(TIMEOUT, "the expiry", || !archive.names("cluster1-").contains(&first));
+        assert_eq!(archive.names("cluster1-").len(), 1);
+    });
+}

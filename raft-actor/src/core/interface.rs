@@ -232,21 +232,9 @@ pub enum Input {
     /// The node `new` succeeds `old` in this data group. Repeat this until `old` has left.
     #[doc(hidden)]
     TakeOver { old: NodeId, new: NodeId, address: String },
-    /// If this node is empty, it stores the first entry of a new cluster with these members.
-    #[doc(hidden)]
-    FoundCluster { members: Box<Membership> },
-    /// The same for a cluster that begins with a snapshot, which the storage has received.
-    #[doc(hidden)]
-    FoundClusterFrom { snapshot: SnapshotMeta },
     /// The entries up to this one must leave the log as soon as a snapshot covers them.
     #[doc(hidden)]
     DropTrailing { through: LogIndex },
-    /// The log archive has the entries up to this one.
-    #[doc(hidden)]
-    Archived { through: LogIndex },
-    /// The files of the log take this much space. Only a node with an archive reports it.
-    #[doc(hidden)]
-    LogSize { bytes: u64 },
     /// This leader is about to stop, and has found no successor.
     #[doc(hidden)]
     StepDown,
@@ -257,6 +245,18 @@ pub enum Input {
     /// A follower has forwarded writes. On a slow link, its replies wait behind them.
     #[doc(hidden)]
     Forwarded { peer: NodeId },
+    /// If this node is empty, it stores the first entry of a new cluster with these members.
+    #[doc(hidden)]
+    FoundCluster { members: Box<Membership> },
+    /// The same for a cluster that begins with a snapshot, which the storage has received.
+    #[doc(hidden)]
+    FoundClusterFrom { snapshot: SnapshotMeta },
+    /// The log archive has the entries up to this one.
+    #[doc(hidden)]
+    Archived { through: LogIndex },
+    /// The files of the log take this much space. Only a node with an archive reports it.
+    #[doc(hidden)]
+    LogSize { bytes: u64 },
 }
 
 /// Something to do. Carry out effects in the order in which the core returns them.

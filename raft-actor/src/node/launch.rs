@@ -42,7 +42,7 @@ use crate::{
         mailbox::Addr,
     },
     shutdown::{ActorGuard, ShutdownState},
-    state_machine::{DeadlineMeter, SharedMonitor, build_id},
+    state_machine::{DeadlineMeter, MachineType, SharedMonitor, build_id},
     storage::{LogStorage, SnapshotStorage},
     transport::Transport,
     types::{GroupId, HardState, LogId, LogIndex, NodeId, Term},
@@ -118,15 +118,14 @@ impl Parts {
         let reservation = self.groups.clone().map(|groups| groups.reserve(self.group)).transpose()?;
         let mut storage = self.storage.take().ok_or(StartError::Missing { part: "storage" })?;
         let transport = self.transport.take().ok_or(StartError::Missing { part: "transport" })?;
-        let (machine_type, is_witness) =
-            (state_machine.machine_type(), state_machine.machine_type().is_witness);
+        let &MachineType { is_witness, application_part, .. } = state_machine.machine_type();
         let runtime = self.runtime.take().map_or_else(default_runtime, Ok)?;
         let (snapshots, repairs) = (self.snapshots.clone(), self.config.self_repair);
         let cluster = self.existing_cluster(&transport, &runtime);
         let restoration = self.restoration(&*state_machine, cluster.clone());
-        let stored = snapshots.as_deref();
         let recovered =
-            recover(&mut *storage, stored, state_machine, restoration, repairs, &*runtime).await?;
+            recover(&mut *storage, snapshots.as_deref(), state_machine, restoration, repairs, &*runtime)
+                .await?;
         let Recovered {
             state_machine, log: mut state, snapshot, contained, is_durable, has_lost_state, ..
         } = recovered;
@@ -173,7 +172,7 @@ impl Parts {
             raft = raft.with_applied(contained.last.index);
         }
         raft = raft.with_unix_time(runtime.unix_time()).with_last_applied(recovered.applied);
-        raft = raft.with_handover(&handover).with_first_snapshot(machine_type.application_part);
+        raft = raft.with_handover(&handover).with_first_snapshot(application_part);
         raft = raft.with_archive(config.archives_log() && reservation.is_none() && !is_witness);
         check_role(raft.membership(), id, is_witness)?;
         self.log_start(&raft, has_lost_state);

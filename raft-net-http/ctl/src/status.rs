@@ -158,12 +158,11 @@ fn describe_archive(health: &HealthReport) -> Option<String> {
     let start: String = start.map_or("has no unbroken chain from a backup".to_owned(), |it| {
         format!("reaches back to {}T{:02}:{:02}:{:02}Z", it.date(), it.hour(), it.minute(), it.second())
     });
+    let seconds: u64 = best.unsaved_seconds + 1;
     Some(match best.unsaved_entries {
         0 => format!("The log archive {start}, and has every entry."),
-        count => format!(
-            "The log archive {start}, and lacks {count} entries of the last {} s.",
-            best.unsaved_seconds + 1
-        ),
+        1 => format!("The log archive {start}, and lacks 1 entry of the last {seconds} s."),
+        count => format!("The log archive {start}, and lacks {count} entries of the last {seconds} s."),
     })
 }
 

@@ -2,6 +2,7 @@
 
 mod builds;
 mod drills;
+mod initial_states;
 mod requests;
 mod setup;
 

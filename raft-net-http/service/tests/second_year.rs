@@ -1,5 +1,6 @@
 //! An auction house after its first release: drills, exports, replays, migrations and erasure.
 
+mod archives;
 mod conversions;
 mod edits;
 mod erased_copies;

@@ -21,7 +21,7 @@ use self::stored::Stored;
 
 /// The command line belongs to the node's settings, so these are environment variables.
 pub const FORM_VARIABLE: &str = "TEST_APP_FORM";
-pub(crate) const WEBHOOK_VARIABLE: &str = "TEST_APP_WEBHOOK";
+pub const WEBHOOK_VARIABLE: &str = "TEST_APP_WEBHOOK";
 pub(crate) const BUILD_VARIABLE: &str = "TEST_APP_BUILD";
 
 /// The message of the only panic that a node may log.

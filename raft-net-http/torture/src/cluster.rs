@@ -87,6 +87,17 @@ impl Cluster {
         Ok(self.processes.spawn(node, command)?)
     }
 
+    /// Runs a subcommand of the current build, and returns its output.
+    pub(crate) fn run_offline(&self, arguments: &[&Path]) -> Result<String> {
+        let mut command = Command::new(&self.program);
+        command.env(FORM_VARIABLE, format!("{:?}", self.form)).env(BUILD_VARIABLE, self.build.to_string());
+        let output = command.args(arguments).output()?;
+        match output.status.success() {
+            true => Ok(String::from_utf8(output.stdout)?),
+            false => Err(String::from_utf8_lossy(&output.stderr).into()),
+        }
+    }
+
     /// Sends a signal, and leaves the node to the caller until the next [`Cluster::start`].
     pub(crate) fn stop(&mut self, node: usize, signal: &str) {
         self.supervised.remove(&node);

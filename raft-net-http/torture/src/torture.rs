@@ -84,7 +84,10 @@ pub fn run(program: &Path, plan: &Plan) -> Result {
     let mut torture = Torture { cluster, random: fastrand::Rng::with_seed(plan.seed), load };
     let result = torture.start(plan).and_then(|()| torture.cause_all(&faults, plan));
     torture.load.stops_writing.store(true, Ordering::Relaxed);
-    let result = result.and_then(|()| torture.check_totals()).and_then(|()| torture.check_logs(plan));
+    let result = result
+        .and_then(|()| torture.check_totals())
+        .and_then(|()| torture.check_archive())
+        .and_then(|()| torture.check_logs(plan));
     torture.load.stops_reading.store(true, Ordering::Relaxed);
     result.map_err(|error| format!("{error}\n{}", torture.cluster.processes.logs()).into())
 }
@@ -96,7 +99,8 @@ impl Torture {
         let housekeeping = if plan.has_frequent_housekeeping() { FREQUENT_HOUSEKEEPING } else { "" };
         let timeout = VOTER_TIMEOUT.as_secs();
         let flags = format!(
-            "--join --self-repair --voters {VOTERS} --voter-timeout {timeout}s {housekeeping} --backup-to"
+            "--join --self-repair --initial-snapshot --log-archive --archive-interval 10s --voters {VOTERS} \
+             --voter-timeout {timeout}s {housekeeping} --backup-to"
         );
         self.cluster.flags = flags.split_whitespace().map(Into::into).chain([backups.into()]).collect();
         (1..=VOTERS).try_for_each(|node| self.cluster.start(node))?;
@@ -157,6 +161,24 @@ impl Torture {
             logs.matches("replaces node").count(),
         );
         Ok(())
+    }
+
+    /// The backups and the log archive alone must give every acknowledged write.
+    fn check_archive(&mut self) -> Result {
+        if self.cluster.form == Form::Sharded {
+            return Ok(());
+        }
+        let [backups, latest] = ["backups", "latest"].map(|name| self.cluster.processes.path(name));
+        self.wait("archive: the last writes", |it| {
+            let _ = fs::remove_file(&latest);
+            it.cluster.run_offline(&["replay".as_ref(), &backups, "--out".as_ref(), &latest])?;
+            let export = it.cluster.run_offline(&["export".as_ref(), &latest])?;
+            let ledger = it.load.ledger();
+            let lacks = |(key, counter): &(_, &Counter)| {
+                !export.contains(&format!(r#""counts","key":"{key}","value":{}}}"#, counter.sent))
+            };
+            ledger.counters.iter().find(lacks).map_or(Ok(()), |(key, _)| Err(format!("{key} differs").into()))
+        })
     }
 
     fn logs(&self) -> String {

@@ -1,5 +1,7 @@
 //! A short torture of each form. Together, they cause every fault.
 
+mod history;
+
 mod torture {
     use raft_torture::{Fault, Plan, app::Form, run};
 

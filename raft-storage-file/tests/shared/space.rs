@@ -14,7 +14,7 @@ use raft_storage_file::{
 };
 
 use super::{Node, last, segments, storage};
-use crate::support::{IDENTITY, Step, append, block_on, options, vote};
+use crate::support::{IDENTITY, Step, add_missing_files, append, block_on, options, vote};
 
 const SEGMENT_BYTES: usize = 32 << 10;
 
@@ -46,6 +46,22 @@ fn idle_and_stopped_groups_of_any_size_keep_their_data_but_not_old_segments() {
     assert_eq!(state.memberships, [(entry.id, members)]);
     let read = block_on(node.log(2).read(LogIndex(1), LogIndex(61), u64::MAX)).unwrap();
     assert_eq!(read.to_vec(), node.models[&2].entries);
+}
+
+#[test]
+fn a_start_deletes_the_segments_that_a_crash_has_left() {
+    let disk = SimulatedDisk::new();
+    let mut node = Node::open(&disk, [0]).unwrap();
+    (0..30).for_each(|_| node.push(0, 1, 10_000));
+    let before = disk.crash(Unflushed::Kept);
+    node.run(0, Step::Purge(last(&node.models[&0])));
+    node.log(0).scrubber().unwrap().check(0).unwrap();
+    let crashed = disk.crash(Unflushed::Kept);
+    let kept = segments(&crashed);
+    add_missing_files(&before, &crashed);
+    assert!(segments(&crashed).len() > kept.len() + 5);
+    assert_eq!(Node::open(&crashed, [0]).unwrap().models, node.models);
+    assert_eq!(segments(&crashed), kept);
 }
 
 #[test]

@@ -112,12 +112,12 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has no backup from the last two days."
       - alert: RaftArchiveBehind
-        # The files of one node are enough. Raise the limit if archive_interval is longer.
-        expr: min by (job) (raft_archive_unsaved_seconds) > 300
+        # Raise the limit if archive_interval is longer.
+        expr: raft_archive_unsaved_seconds > 300
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The log archive of {{ $labels.job }} lacks the writes of more than five minutes. Check `backup_to`."
+          summary: "{{ $labels.instance }} has not archived its log for five minutes. Check `backup_to`."
       - alert: RaftManyElections
         # The counter is a sum over the groups of a node, and each group has one role.
         # Transfers for housekeeping don't count. Older releases lack that counter.

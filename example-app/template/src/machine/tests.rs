@@ -68,3 +68,17 @@ fn a_backlog_of_expired_holds_sells_no_seat_twice() {
         assert_eq!(state.apply(at(100), by("eve", hold(seat, 60))), Output::Taken);
     }
 }
+
+#[test]
+fn a_restore_reuses_no_ticket() {
+    let mut state = State::default();
+    let mut sell = |seat: &str, floor| {
+        state.raise_counters(floor);
+        let commands =
+            [Command::Hold { seat: seat.into(), seconds: 9 }, Command::Confirm { seat: seat.into() }];
+        commands.map(|command| state.apply(Position::default(), UserCommand { user: "ada".into(), command }))
+    };
+    assert_eq!(sell("A1", 0), [Output::Held, Output::Sold { ticket: 1 }]);
+    assert_eq!(sell("A2", 5000), [Output::Held, Output::Sold { ticket: 5001 }]);
+    assert_eq!(state.tickets, 2);
+}

@@ -250,3 +250,28 @@ fn the_protocol_ignores_an_action_that_breaks_a_rule() {
     assert!(performs(&mut raft, demote(3)) && raft.membership().is_joint());
     assert!(!performs(&mut raft, demote(2)), "one change at a time");
 }
+
+/// A follower with an archive, and with a snapshot of its three entries.
+fn archiving(snapshot_bytes: u64) -> Protocol {
+    let mut raft = follower().with_archive(true);
+    (raft.config.trailing_entries, raft.config.snapshot_bytes) = (0, snapshot_bytes);
+    (raft.commit_index, raft.dispatched_index, raft.applied_index) = (LogIndex(3), LogIndex(3), LogIndex(3));
+    let snapshot = SnapshotMeta { last: id(3), membership: Box::new(members()), ..SnapshotMeta::default() };
+    raft.step(Time(0), Input::SnapshotTaken { snapshot });
+    raft
+}
+
+#[test]
+fn the_log_waits_for_the_archive_only_while_there_is_room() {
+    let purged_after = |snapshot_bytes: u64, input: Input| {
+        let mut raft = archiving(snapshot_bytes);
+        raft.step(Time(0), input);
+        raft.log.purged().index.0
+    };
+    let (small, large) = (1 << 10, 256 << 20);
+    assert_eq!(purged_after(large, Input::Archived { through: LogIndex(2) }), 2);
+    assert_eq!(purged_after(large, Input::DropTrailing { through: LogIndex(3) }), 3);
+    assert_eq!(purged_after(large, Input::FreeSpace { free_bytes: 1000, log_bytes: 9000 }), 3);
+    assert_eq!([1 << 30, 2 << 30].map(|bytes| purged_after(large, Input::LogSize { bytes })), [0, 3]);
+    assert_eq!([60 << 20, 70 << 20].map(|bytes| purged_after(small, Input::LogSize { bytes })), [0, 3]);
+}

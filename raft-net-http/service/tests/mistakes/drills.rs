@@ -43,3 +43,31 @@ async fn a_drill_restores_its_backup_or_is_refused() {
     serving(restored, |_| {}, |address| await_notice(address, "restore_is_set")).await;
     assert!(!settings(&data, &[]).raft.drill);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_drill_fails_without_its_backup_and_never_ignores_that_it_is_off() {
+    let (production, folder) = (Single::start(&[]).await, tempfile::tempdir().unwrap());
+    let (backup, data) = (folder.path().join("backup"), folder.path().join("drill"));
+    let mut bytes = Vec::new();
+    let saved = production.raft.node().backup(Consistency::Linearizable).await.unwrap();
+    saved.write_to(production.raft.settings().cluster_id, &mut bytes).unwrap();
+    let (address, restore) = (crate::ports::reserve().to_string(), ("restore", backup.to_str().unwrap()));
+    let flags = [("address", &*address), ("members", &format!("1={address}")), ("cluster_id", "9"), restore];
+    for length in [bytes.len(), bytes.len(), bytes.len() - 1, 0] {
+        std::fs::write(&backup, &bytes[..length]).unwrap();
+        let settings = settings(&data, &[&flags[..], &[("drill", "true")]].concat());
+        let drill = Service::builder(Counters::default()).settings(settings).start().await.unwrap();
+        drill.read(|_| ()).await.unwrap();
+        let check = |address: &str| {
+            let health =
+                serde_json::from_str::<serde_json::Value>(&super::status(address)).unwrap()["health"].take();
+            let has_alarm = health["problems"].to_string().contains("drill_not_restored");
+            assert_eq!(has_alarm, length < bytes.len(), "{health}");
+            assert!(!has_alarm || health["is_healthy"] == false);
+        };
+        serving(drill, |_| {}, check).await;
+    }
+    assert!(settings(&data, &flags).raft.drill);
+    let refusal = try_settings(&data, &[&flags[..], &[("drill", "false")]].concat()).unwrap_err();
+    assert!(refusal.contains("the setting is false"), "{refusal}");
+}

@@ -181,3 +181,89 @@ async fn a_sharded_replay_applies_each_group_and_decodes_all_data() {
     assert_refused(house::<Price>().run(&["replay", &data]), &["has shards"]);
     assert!(files(Path::new(&data)) == before);
 }
+
+#[tokio::test]
+async fn the_backup_of_a_cluster_with_the_same_settings_is_refused() {
+    let (folder, address) = (Folder::new(), crate::ports::reserve().to_string());
+    let flags = [("address", &*address), ("members", &format!("1={address}"))];
+    for name in ["first", "second"] {
+        let raft = folder.start(house::<Price>(), name, &flags).await;
+        raft.write(open(name, LONG)).await.unwrap();
+        folder.save(&raft, &format!("{name}.backup")).await;
+        raft.write(bid(name, "a", 1)).await.unwrap();
+        raft.node().shutdown().await;
+    }
+    let replay =
+        |from| house::<Price>().run(&["replay", &folder.path("second"), "--from", &folder.path(from)]);
+    replay("second.backup").unwrap();
+    assert_refused(replay("first.backup"), &["another cluster"]);
+}
+
+#[tokio::test]
+async fn a_young_store_is_replayed_without_its_first_entry() {
+    let folder = Folder::new();
+    let raft = folder.start(store::builder::<Disk>(), "data", &[("initial_snapshot", "true")]).await;
+    for command in [open("vase", LONG), bid("vase", "a", 100), bid("vase", "b", 200)] {
+        raft.write(command).await.unwrap();
+    }
+    while raft.node().status().await.first_index.0 < 2 {}
+    raft.node().shutdown().await;
+    let lines = store::builder::<Disk>().run(&["replay", &folder.path("data")]).unwrap();
+    assert_eq!(outputs(&lines), json!([null, null, "a"]));
+}
+
+/// Returns its command as a list and as a set. Build 2 has added fields, and build 3 reverses the list.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Echo<O, const BUILD: u8>(std::marker::PhantomData<O>);
+
+type Sets = (Vec<u8>, std::collections::HashSet<u8>, f64);
+
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Before {
+    items: Sets,
+}
+
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct After {
+    items: Sets,
+    title: Option<String>,
+    #[serde(default)]
+    count: u64,
+}
+
+impl<O, const BUILD: u8> raft_service::StateMachine for Echo<O, BUILD>
+where
+    O: serde::Serialize + serde::de::DeserializeOwned + Send + Sync + 'static,
+{
+    type Command = Vec<u8>;
+    type Output = O;
+
+    fn apply(&mut self, _: raft_service::Position, mut list: Vec<u8>) -> O {
+        if BUILD == 3 {
+            list.reverse();
+        }
+        serde_json::from_value(json!({ "items": [list, list, 2.0] })).unwrap()
+    }
+}
+
+#[tokio::test]
+async fn a_rehearsal_shows_only_real_differences() {
+    let (folder, old) = (Folder::new(), || Service::builder(Echo::<Before, 1>(Default::default())));
+    let (data, file) = (folder.path("data"), folder.path("old.jsonl"));
+    let raft = folder.start(old(), "data", &[]).await;
+    for list in [vec![7], (0..30).collect()] {
+        raft.write(list).await.unwrap();
+    }
+    raft.node().shutdown().await;
+    fs::write(&file, old().run(&["replay", &data]).unwrap()).unwrap();
+    let (against, mut out) = (["replay", &data, "--against", &file], Vec::new());
+    let summary =
+        Service::builder(Echo::<After, 2>(Default::default())).run_with(&against, &mut out).unwrap();
+    assert!(out.is_empty() && summary.contains("all 2 commands have the same results"), "{summary}");
+    let result = Service::builder(Echo::<After, 3>(Default::default())).run_with(&against, &mut out);
+    assert_refused(result, &["1 of 2 commands"]);
+    let [line] = &values(str::from_utf8(&out).unwrap())[..] else { panic!("{out:?}") };
+    assert_eq!([&line["output"]["items"][0][0], &line["before"]["output"]["items"][0][0]], [29, 0]);
+    fs::write(&file, "").unwrap();
+    assert_refused(old().run(&against), &["no command in common"]);
+}

@@ -181,8 +181,9 @@ impl Archiving {
         let is_broken: bool = self.state().is_broken;
         is_broken.then(|| {
             ProblemKind::ArchiveBroken.alarm(format!(
-                "The log archive does not continue from the newest backup, and a new backup has not repaired \
-                 that, so a restore would lack recent writes{}. Check `backup_to`, and read the node's log.",
+                "The log archive does not continue from the newest backup, so a restore would lack recent \
+                 writes{}. The last repair by a new backup has failed or not lasted, and the node tries at \
+                 most one per hour. Check `backup_to`, and read the node's log.",
                 self.cause()
             ))
         })

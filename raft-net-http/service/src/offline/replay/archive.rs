@@ -54,7 +54,7 @@ impl Replay<'_> {
                 build_id()
             );
             if self.output.is_some() && !self.options.other_build {
-                return Err(format!("{problem}; use that build, or add --other-build").into());
+                return Err(format!("{problem}; if it has the same rules, add --other-build").into());
             }
             archive.warnings.extend(self.comparison.is_none().then_some(problem));
         }

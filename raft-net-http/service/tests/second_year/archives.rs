@@ -1,0 +1,265 @@
+//! The log archive of one node, with missing, damaged and foreign files.
+
+use std::process::ExitCode;
+
+use raft_service::{raft_actor::node::AnyNode, store};
+use serde_json::json;
+use tokio::task::JoinHandle;
+
+use super::{house::*, *};
+use crate::support::{connect, eventually, exchange};
+
+const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/second_year/archive-1");
+
+struct Running<S, M: BatchStateMachine> {
+    raft: Service<S, M>,
+    server: JoinHandle<ExitCode>,
+}
+
+impl<S: 'static, M: Auction> Running<S, M> {
+    /// Saves entries only at a purge or a start, unless `flags` say otherwise.
+    async fn start(
+        folder: &Folder,
+        builder: ServiceBuilder<S, M>,
+        name: &str,
+        flags: &[(&str, &str)],
+    ) -> Self {
+        let backups = folder.path("backups");
+        let own = [("backup_to", &*backups), ("log_archive", "true"), ("archive_interval", "1h")];
+        let raft = folder.start(builder, name, &[&own[..], flags].concat()).await;
+        Running { server: tokio::spawn(raft.clone().serve(|_| {})), raft }
+    }
+
+    fn get(&self, path: &str) -> String {
+        exchange(connect(&self.raft.settings().address), &format!("GET {path}"), &[], "").body
+    }
+
+    fn await_health(&self, holds: impl Fn(&Value) -> bool) {
+        let health =
+            || serde_json::from_str::<Value>(&self.get("/raft/v1/cluster")).unwrap()["health"].take();
+        eventually(|| holds(&health()).then_some(()));
+    }
+
+    fn await_chain(&self) {
+        self.await_health(|it| it["archives"]["1"]["start_seconds"].is_u64());
+    }
+
+    /// Ends a file with these commands, and returns the last index.
+    async fn file(&self, commands: impl IntoIterator<Item = Command>) -> u64 {
+        for command in commands {
+            let _ = self.raft.write(command).await;
+        }
+        self.raft.node().purge_log().await.unwrap().0
+    }
+
+    async fn stop(self) {
+        self.raft.node().shutdown().await;
+        self.server.await.unwrap();
+    }
+}
+
+/// Returns the files with this extension, in the order of their indexes.
+fn named(directory: &str, extension: &str) -> Vec<PathBuf> {
+    let mut paths = Vec::from_iter(files(Path::new(directory)).into_iter().map(|it| it.0));
+    paths.retain(|path| path.extension().is_some_and(|it| it == extension));
+    let index =
+        |path: &PathBuf| path.to_str()?.rsplit("-index").next()?.split('-').next()?.parse::<u64>().ok();
+    paths.sort_by_key(index);
+    paths
+}
+
+fn results(lines: &str) -> Value {
+    let commands = values(lines).into_iter().filter(|line| line["digest"].is_null());
+    commands.map(|line| line.get("output").unwrap_or(&line["skipped"]).clone()).collect()
+}
+
+/// Writes three files, and returns their last indexes.
+async fn record<S: 'static, M: Auction>(
+    folder: &Folder,
+    builder: ServiceBuilder<S, M>,
+    name: &str,
+) -> [u64; 3] {
+    let node = Running::start(folder, builder, name, &[]).await;
+    node.await_chain();
+    let split = |parts| Command::Split { lot: "vase".to_owned(), parts };
+    let ends = [
+        node.file([open("vase", LONG), bid("vase", name, 100)]).await,
+        node.file([split(0), split(4)]).await,
+        node.file([bid("vase", "b", 200)]).await,
+    ];
+    node.stop().await;
+    ends
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fixed_build_skips_a_command_also_if_the_replay_stops_before_the_decision() {
+    let folder = Folder::new();
+    let ([first, ..], backups) =
+        (record(&folder, store::builder::<Disk<true>>(), "a").await, folder.path("backups"));
+    let replay = |flags: &[&str]| store::builder::<Disk>().run(&[&["replay", &backups], flags].concat());
+    assert_eq!(results(&replay(&[]).unwrap()), json!([null, null, true, "25", "a"]));
+    let skipped = values(&replay(&[]).unwrap())[2]["index"].as_u64().unwrap();
+    assert!(skipped > first);
+    assert_eq!(
+        results(&replay(&["--until", &(skipped + 1).to_string()]).unwrap()),
+        json!([null, null, true])
+    );
+    assert_refused(house::<Price>().run(&["replay", &backups]), &["has a store"]);
+    assert_refused(ShardedService::<House<Price>>::builder().run(&["replay", &backups]), &["shards have no"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replay_passes_no_missing_or_damaged_file() {
+    let folder = Folder::new();
+    let ([first, second, last], backups) =
+        (record(&folder, house::<Price>(), "a").await, folder.path("backups"));
+    let replay = |flags: &[&str]| house::<Price>().run(&[&["replay", &backups], flags].concat());
+    assert_refused(replay(&["--until", &(last + 9).to_string()]), &["at most"]);
+    assert_refused(replay(&["--until-time", "2099-01-01T00:00:00Z"]), &["the archive ends at"]);
+    assert_refused(replay(&["--until-time", "2001-01-01T00:00:00Z"]), &["begin at"]);
+    assert_refused(replay(&["--until-time", "2099-01-01T00:00:00"]), &["offset"]);
+    let file = named(&backups, "log")
+        .into_iter()
+        .find(|it| it.to_str().unwrap().contains(&format!("index{second}-")));
+    let (file, gap) = (file.unwrap(), format!("entries from {} to {second}", first + 1));
+    let (intact, out) = (fs::read(&file).unwrap(), folder.path("out"));
+    assert_refused(house::<Price>().run(&["export", file.to_str().unwrap()]), &["no state"]);
+    for offset in [30, 4200, intact.len() - 1] {
+        let mut damaged = intact.clone();
+        damaged[offset] ^= 1;
+        fs::write(&file, damaged).unwrap();
+        assert_refused(replay(&["--out", &out]), &[&gap, "cannot read cluster1-"]);
+    }
+    fs::remove_file(&file).unwrap();
+    assert_refused(replay(&["--out", &out]), &[&gap, &format!("--until {}", first + 1)]);
+    assert!(!Path::new(&out).exists());
+    assert_eq!(results(&replay(&["--until", &(first + 1).to_string()]).unwrap()), json!([null, null]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_start_and_two_restores_with_one_id_are_four_histories() {
+    let (folder, address) = (Folder::new(), crate::ports::reserve().to_string());
+    let (backups, members) = (folder.path("backups"), format!("1={address}"));
+    let mut starts: Vec<String> = Vec::new();
+    for name in ["a", "b", "c", "d"] {
+        let known = named(&backups, "backup");
+        let restore = starts.first().filter(|_| name > "b").map(|it| ("restore", it.as_str()));
+        let flags =
+            Vec::from_iter([("address", &*address), ("members", &members)].into_iter().chain(restore));
+        // The names of two backups differ only by their dates.
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        let node = Running::start(&folder, house::<Price>(), name, &flags).await;
+        node.await_chain();
+        node.file([open("vase", LONG), bid("vase", name, 100), bid("vase", "last", 200)]).await;
+        node.stop().await;
+        starts.push(
+            named(&backups, "backup").iter().find(|it| !known.contains(it)).unwrap().display().to_string(),
+        );
+    }
+    assert_refused(house::<Price>().run(&["replay", &backups]), &["several histories"]);
+    for (name, start) in ["a", "b", "c", "d"].iter().zip(&starts) {
+        let lines = house::<Price>().run(&["replay", &backups, "--from", start]).unwrap();
+        assert_eq!(results(&lines), json!([null, null, name]));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_copies_of_the_disks_mix_no_histories() {
+    let folder = Folder::new();
+    let node = Running::start(&folder, house::<Price>(), "data", &[]).await;
+    node.await_chain();
+    node.file([open("vase", LONG)]).await;
+    node.stop().await;
+    let copied =
+        std::process::Command::new("cp").args(["-r", &folder.path("data"), &folder.path("copy")]).status();
+    assert!(copied.unwrap().success());
+    for (name, bids) in [("data", 2), ("copy", 4)] {
+        let node = Running::start(&folder, house::<Price>(), name, &[]).await;
+        node.await_chain();
+        node.file((1..=bids).map(|cents| bid("vase", name, cents))).await;
+        node.stop().await;
+    }
+    let replay = ["replay", &folder.path("backups"), "--out", &folder.path("out")];
+    assert_refused(house::<Price>().run(&replay), &["two histories"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn turning_it_on_saves_a_backup_and_its_files_expire_with_the_setting_off() {
+    let (folder, off) = (Folder::new(), ("log_archive", "false"));
+    let count = |extension| named(&folder.path("backups"), extension).len();
+    let node = Running::start(&folder, house::<Price>(), "data", &[off, ("backup_interval", "9000d")]).await;
+    node.raft.write(open("vase", LONG)).await.unwrap();
+    eventually(|| (count("backup") == 1).then_some(()));
+    node.stop().await;
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    let node = Running::start(&folder, house::<Price>(), "data", &[("backup_interval", "9000d")]).await;
+    eventually(|| (count("backup") == 2).then_some(()));
+    node.file([bid("vase", "a", 100)]).await;
+    node.raft.write(bid("vase", "b", 200)).await.unwrap();
+    eventually(|| node.get("/metrics").contains("raft_archive_unsaved_entries 1").then_some(()));
+    node.stop().await;
+    assert!(count("log") >= 2);
+    let flags = [off, ("backup_interval", "1s"), ("backup_keep", "1")];
+    let node = Running::start(&folder, house::<Price>(), "data", &flags).await;
+    eventually(|| (count("log") == 0).then_some(()));
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failing_destination_delays_no_write_and_fails_health_only_after_a_gap() {
+    let folder = Folder::new();
+    let flags = [
+        ("archive_interval", "1s"),
+        ("snapshot_entries", "5"),
+        ("trailing_entries", "0"),
+        ("request_timeout_ms", "2000"),
+    ];
+    let node = Running::start(&folder, house::<Price>(), "data", &flags).await;
+    node.await_chain();
+    let (backups, away) = (folder.path("backups"), folder.path("away"));
+    fs::rename(&backups, &away).unwrap();
+    fs::write(&backups, "").unwrap();
+    node.raft.write(open("vase", LONG)).await.unwrap();
+    for cents in 1..30 {
+        node.raft.write(bid("vase", "a", cents)).await.unwrap();
+    }
+    let has = |health: &Value, name: &str| health["problems"].to_string().contains(name);
+    node.await_health(|it| has(it, "archive_is_behind") && it["is_healthy"] == true);
+    node.stop().await;
+    // The hold begins before the archive has responded.
+    let node = Running::start(&folder, house::<Price>(), "data", &flags).await;
+    node.raft.write(bid("vase", "a", 50)).await.unwrap();
+    node.raft.node().snapshot().await.unwrap();
+    assert!(node.raft.node().status().await.first_index.0 < 10);
+
+    node.raft.node().purge_log().await.unwrap();
+    node.await_health(|it| has(it, "archive_broken") && it["is_healthy"] == false);
+    fs::remove_file(&backups).unwrap();
+    fs::rename(&away, &backups).unwrap();
+    node.await_health(|it| has(it, "archive_has_gaps") && it["is_healthy"] == true);
+    node.stop().await;
+}
+
+/// `UPDATE=1` writes a fixture that does not exist yet.
+#[tokio::test(flavor = "multi_thread")]
+async fn format_1_is_replayed_and_another_build_needs_consent() {
+    let folder = Folder::new();
+    if std::env::var_os("UPDATE").is_some() && !Path::new(FIXTURE).exists() {
+        record(&folder, house::<Buggy>(), "a").await;
+        fs::create_dir_all(format!("{FIXTURE}/archive")).unwrap();
+        for (path, bytes) in files(Path::new(&folder.path("backups"))) {
+            fs::write(Path::new(FIXTURE).join(path.strip_prefix(folder.path("backups")).unwrap()), bytes)
+                .unwrap();
+        }
+        return;
+    }
+    let lines = house::<Buggy>().run(&["replay", FIXTURE]).unwrap();
+    assert_eq!(results(&lines), json!([null, null, true, "25", "a"]));
+    let time = values(&lines)[4]["time"].as_str().unwrap().to_owned();
+    let undo = ["replay", FIXTURE, "--until-time", &time, "--out", &folder.path("undo")];
+    assert_refused(house::<Buggy>().run(&undo), &["--other-build"]);
+    house::<Buggy>().run(&[&undo[..], &["--other-build"]].concat()).unwrap();
+    let raft = folder.restore(house::<Buggy>(), "undo").await;
+    assert_eq!(raft.write(bid("vase", "c", 150)).await.unwrap(), Some("a".to_owned()));
+    raft.node().shutdown().await;
+}
