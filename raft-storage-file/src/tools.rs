@@ -5,7 +5,7 @@ mod data_folder;
 #[cfg(feature = "tool")]
 pub(crate) mod database;
 pub mod inspect;
-mod read_only_disk;
+pub(crate) mod read_only_disk;
 pub mod repair;
 mod shared_log;
 pub(crate) mod stopped;

@@ -8,7 +8,6 @@ use std::{
     fs,
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
 use raft_actor::{
@@ -20,10 +19,7 @@ use raft_actor::{
     state_machine::Codec,
 };
 use raft_net_http::{Endpoint, Settings, settings::SettingsError};
-use raft_storage_file::{
-    disk::{Disk, RealDisk},
-    inspect::inspect,
-};
+use raft_storage_file::internal::inspect_logs;
 
 const FORMAT: u8 = 1;
 
@@ -164,10 +160,9 @@ fn guarded(encode: &dyn Fn() -> Result<Vec<u8>, Fault>) -> Option<Vec<u8>> {
     catch_unwind(AssertUnwindSafe(encode)).ok()?.ok()
 }
 
-/// Returns whether a log with commands of the application has never been compacted.
+/// Returns whether a log for the commands of the application has never been compacted.
 fn has_first_entry(data: &Path) -> bool {
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let mut logs = inspect(&disk, data).unwrap_or_default().logs;
+    let mut logs = inspect_logs(data);
     logs.retain(|log| log.folder.ends_with("raft") && !log.folder.ends_with("group0/raft"));
     logs.iter().filter_map(|log| log.content).any(|log| log.purged.index.0 == 0 && log.last.index.0 > 0)
 }

@@ -1,11 +1,6 @@
 //! Real nodes lose all their data, and return to earlier moments through the log archive.
 
-use std::{
-    fs,
-    process::Command,
-    thread,
-    time::{Duration, SystemTime},
-};
+use std::{fs, process::Command, time::Duration};
 
 use raft_harness::{Processes, any_program::raftctl, http::agent, mock, wait_for, wait_until};
 use raft_service::raft_actor_client::Operator;
@@ -165,9 +160,8 @@ fn returns_to_each_moment(form: &'static str) {
     }
     assert_eq!(site.undo(1, &[], "end"), Ok(site.writes));
     let (lines, _) = site.run(&["replay", &site.backups(1)]).unwrap();
-    let commands = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
-    let listed =
-        commands.filter(|it| it["output"].as_u64() > Some(50) && it["time"].is_string()).next().unwrap();
+    let mut commands = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let listed = commands.find(|it| it["output"].as_u64() > Some(50) && it["time"].is_string()).unwrap();
     let before = site.undo(1, &["--until-time", listed["time"].as_str().unwrap()], "listed").unwrap();
     assert!(before < listed["output"].as_u64().unwrap(), "{listed}");
 
@@ -208,15 +202,15 @@ fn with_local_directories_a_backup_closes_the_gap_of_a_node_and_a_clean_stop_sav
     site.processes.kill(3);
     site.write(5);
     // The others compact their logs once they have archived them.
-    let position = SystemTime::now();
     wait_until(TIMEOUT, "the compaction", || {
         site.write(5);
-        thread::sleep(Duration::from_millis(300));
-        let first = |node| site.operator(node).status().map_or(0, |it| it.first_index.0);
-        position.elapsed().unwrap() > Duration::from_secs(2) && first(1).min(first(2)) > 40
+        let nodes = site.operator(1).cluster().map(|it| it.nodes).unwrap_or_default();
+        nodes.values().flat_map(|it| &it.status).filter(|it| it.first_index.0 > 40).count() == 2
     });
     let missed = now();
     site.write(25);
+    // Marks that are closer together count as exact enough.
+    std::thread::sleep(Duration::from_secs(3));
     site.start(3);
     wait_until(TIMEOUT, "the notice", || site.repeat("status").contains("Node 3: The log archive has a gap"));
     site.repeat("health");

@@ -21,11 +21,17 @@ pub(crate) struct ReadOnlyDisk {
     disk: Arc<dyn Disk>,
     /// In order and without duplicates.
     changes: Arc<Mutex<Vec<String>>>,
+    ignores_locks: bool,
 }
 
 impl ReadOnlyDisk {
     pub(crate) fn new(disk: &Arc<dyn Disk>) -> ReadOnlyDisk {
-        ReadOnlyDisk { disk: disk.clone(), changes: Arc::default() }
+        ReadOnlyDisk { disk: disk.clone(), changes: Arc::default(), ignores_locks: false }
+    }
+
+    /// The files of a running node can look damaged for a moment.
+    pub(crate) fn beside_node(disk: &Arc<dyn Disk>) -> ReadOnlyDisk {
+        ReadOnlyDisk { ignores_locks: true, ..ReadOnlyDisk::new(disk) }
     }
 
     /// Describes the discarded changes, for example "remove spare-1".
@@ -78,6 +84,9 @@ impl Disk for ReadOnlyDisk {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Lock> {
+        if self.ignores_locks {
+            return Ok(Lock::Held(Box::new(())));
+        }
         // In a copy of a directory, the lock file can be missing. Then nothing holds the lock.
         match self.disk.lock_read_only(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Lock::Held(Box::new(()))),

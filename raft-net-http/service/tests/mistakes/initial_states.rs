@@ -1,13 +1,17 @@
 //! A later build or setting changes the state before the first command.
 
-use std::{collections::HashSet, fs, path::Path};
+use std::{collections::HashSet, fs, path::Path, time::Duration};
 
 use raft_actor_testkit::MemoryLog;
-use raft_service::{Position, Queries, Service, ServiceBuilder, Sharded, ShardedService, StateMachine};
+use raft_service::{
+    Position, Queries, Service, ServiceBuilder, Sharded, ShardedService, StateMachine,
+    raft_actor::node::AnyNode,
+};
 use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
 
 use super::{await_notice, serving};
-use crate::support::{eventually, settings};
+use crate::support::settings;
 
 const STORED: (&str, &str) = ("initial_snapshot", "true");
 
@@ -66,10 +70,13 @@ fn change_build(data: &Path) {
     fs::write(data.join(".initial-state"), bytes).unwrap();
 }
 
-async fn await_compaction<const FIRST: u8>(raft: &Service<Office<FIRST>>) {
-    while raft.node().status().await.first_index.0 < 2 {
-        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-    }
+async fn await_compaction(node: &dyn AnyNode) {
+    let compacted = async {
+        while node.status().await.first_index.0 < 2 {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(Duration::from_secs(60), compacted).await.expect("the first entry goes");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -85,7 +92,8 @@ async fn the_check_sees_the_order_of_a_list_but_not_that_of_a_set_and_its_notice
     let refusal = office::<5>(data.path(), &[STORED]).start().await.err().unwrap().to_string();
     assert!(refusal.contains("list in another order") && refusal.contains("raftctl purge"), "{refusal}");
     change_build(data.path());
-    let raft = office::<5>(data.path(), &[]).start().await.unwrap();
+    let same_build = Service::builder(Office::<0> { free: vec![1, 2], ..Office::default() });
+    let raft = same_build.settings(settings(data.path(), &[])).start().await.unwrap();
     serving(raft, |_| {}, |address| await_notice(address, "can get other results")).await;
 }
 
@@ -104,7 +112,7 @@ async fn no_build_and_no_new_machine_changes_the_stored_state_of_a_new_or_an_old
         assert_eq!(raft.write("ada".into()).await.unwrap(), Some(0));
         raft.node().shutdown().await;
         let raft = office::<0>(data.path(), &[STORED]).start().await.unwrap();
-        await_compaction(&raft).await;
+        await_compaction(raft.node()).await;
         raft.node().shutdown().await;
         let mut lines = Vec::new();
         Service::builder(Office::<5>::default())
@@ -112,7 +120,6 @@ async fn no_build_and_no_new_machine_changes_the_stored_state_of_a_new_or_an_old
             .unwrap();
         assert!(str::from_utf8(&lines).unwrap().contains(r#""command":"ada","output":0"#));
 
-        change_build(data.path());
         let raft = office::<5>(data.path(), &[STORED]).start().await.unwrap();
         let members = format!("1={}", raft.settings().address);
         let flags = [STORED, ("node_id", "2"), ("join", "true"), ("members", &members)];
@@ -139,14 +146,11 @@ async fn shards_keep_their_initial_state_also_without_a_command() {
         raft.query(buyer).await.unwrap();
     }
     assert_eq!(raft.write("ada".into()).await.unwrap(), Some(0));
-    for group in raft.groups().nodes() {
-        let status =
-            || tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(group.status()));
-        eventually(|| (status().first_index.0 > 1).then_some(()));
+    for (_, group) in raft.groups().nodes() {
+        await_compaction(&*group).await;
     }
     raft.groups().shutdown().await;
     drop(raft);
-    change_build(data.path());
     let raft = ShardedService::<Office<5>>::builder().settings(settings).start().await.unwrap();
     assert_eq!(raft.query("ada".into()).await.unwrap(), Some(0));
     let mut seats = Vec::new();

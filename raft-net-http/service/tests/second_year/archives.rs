@@ -60,6 +60,7 @@ impl<S: 'static, M: Auction> Running<S, M> {
 
 /// Returns the files with this extension, in the order of their indexes.
 fn named(directory: &str, extension: &str) -> Vec<PathBuf> {
+    fs::create_dir_all(directory).unwrap();
     let mut paths = Vec::from_iter(files(Path::new(directory)).into_iter().map(|it| it.0));
     paths.retain(|path| path.extension().is_some_and(|it| it == extension));
     let index =
@@ -104,7 +105,7 @@ async fn a_fixed_build_skips_a_command_also_if_the_replay_stops_before_the_decis
         results(&replay(&["--until", &(skipped + 1).to_string()]).unwrap()),
         json!([null, null, true])
     );
-    assert_refused(house::<Price>().run(&["replay", &backups]), &["has a store"]);
+    assert_refused(house::<Buggy>().run(&["replay", &backups]), &["has a store"]);
     assert_refused(ShardedService::<House<Price>>::builder().run(&["replay", &backups]), &["shards have no"]);
 }
 

@@ -67,7 +67,7 @@ async fn a_tool_that_prints_whole_floats_as_integers_changes_nothing() {
 #[tokio::test]
 async fn format_3_has_plain_floats_that_survive_such_a_tool() {
     let folder = Folder::new();
-    let profile = json!({ "zoom": 2.0, "pages": 2, "both": [5, 5.0], "zero": -0.0 });
+    let profile = json!({ "view": { "zoom": 2.0, "pages": 2 }, "both": [5, 5.0], "zero": -0.0 });
     let account = Account { price: 2.0, profile, readings: vec![json!(-3.0), json!(4)] };
     let empty = empty_backup(&folder).await;
     empty().into_memory(folder.path("memory"), Any(account.clone())).unwrap();
@@ -77,7 +77,7 @@ async fn format_3_has_plain_floats_that_survive_such_a_tool() {
     assert_eq!(lines, program().run(&["export", &folder.path("memory"), "--plain-floats"]).unwrap());
     assert!(program().run(&["export", &folder.path("memory")]).unwrap().contains(r#""zoom":{"$float":"2"}"#));
     let fixture = include_str!("floats-3.jsonl");
-    assert!(lines.lines().skip(1).eq(fixture.lines().skip(1)), "{lines}");
+    assert!(lines.lines().skip(1).eq(fixture.lines().skip(1)), "\n{lines}");
     let again = folder.import(program(), fixture.replace(".0", ""), "a").unwrap();
     assert_eq!(Conversion::from_memory(again, Any(Account::default())).unwrap().0.0, account);
 }

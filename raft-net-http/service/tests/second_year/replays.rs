@@ -206,7 +206,8 @@ async fn a_young_store_is_replayed_without_its_first_entry() {
     for command in [open("vase", LONG), bid("vase", "a", 100), bid("vase", "b", 200)] {
         raft.write(command).await.unwrap();
     }
-    while raft.node().status().await.first_index.0 < 2 {}
+    raft.node().snapshot().await.unwrap();
+    assert_eq!(raft.node().status().await.first_index.0, 2);
     raft.node().shutdown().await;
     let lines = store::builder::<Disk>().run(&["replay", &folder.path("data")]).unwrap();
     assert_eq!(outputs(&lines), json!([null, null, "a"]));

@@ -32,6 +32,12 @@ impl Coverage {
         self.chains.range(..=index).next_back().map_or(index, |(_, end)| index.max(*end))
     }
 
+    /// Returns the oldest state that can reach `index`.
+    pub(super) fn start_of(&self, index: LogIndex) -> LogIndex {
+        let chain = self.chains.range(..=index).next_back().filter(|(_, end)| **end >= index);
+        chain.map_or(index, |(start, _)| *start)
+    }
+
     /// Returns the entry before the oldest one.
     pub(super) fn start(&self) -> Option<LogIndex> {
         self.chains.keys().next().copied()

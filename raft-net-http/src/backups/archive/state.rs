@@ -45,7 +45,9 @@ pub(super) struct State {
     pub(super) rank: u32,
     /// This node has archived or lost the entries up to this one.
     pub(super) saved: LogIndex,
-    purged: LogIndex,
+    purged: Option<LogIndex>,
+    /// The end of the newest gap, so the index that a backup needs to close it.
+    gap_end: LogIndex,
     unsaved: u64,
     unsaved_since_ms: Option<u64>,
     marks: VecDeque<Mark>,
@@ -78,7 +80,7 @@ impl State {
 
     /// The entry after which this node's next file begins.
     pub(super) fn position(&self) -> LogIndex {
-        self.saved.max(self.purged)
+        self.saved.max(self.purged.unwrap_or_default())
     }
 
     pub(super) fn mark(&mut self, index: LogIndex, time_ms: u64) {
@@ -102,19 +104,26 @@ impl State {
         self.unsaved_since_ms = self.marks.iter().find(|mark| mark.index > last).map(|mark| mark.from_ms);
     }
 
+    pub(super) fn note_gap(&mut self, end: LogIndex, now: Instant) {
+        self.doubt.get_or_insert(now);
+        self.gap_end = self.gap_end.max(end);
+        self.wanted.iter_mut().for_each(|(wanted, _)| wanted.index = wanted.index.max(end));
+    }
+
     /// Follows the log of the node, and asks for a backup if no node has closed a gap in time.
     pub(super) fn follow(&mut self, purged: LogIndex, applied: LogIndex, now: Instant) {
-        if purged > self.position() {
-            self.doubt.get_or_insert(now);
+        // Only a survey can tell what an earlier run has saved.
+        if self.purged.is_some() && purged > self.position() {
+            self.note_gap(purged, now);
         }
-        self.purged = purged;
+        self.purged = Some(purged);
         self.unsaved = applied.0.saturating_sub(self.position().0);
         self.unsaved_since_ms = (self.unsaved > 0).then(|| self.unsaved_since_ms.unwrap_or_else(now_ms));
         let grace: Duration = self.grace();
         let is_over = |since: Option<Instant>, time: Duration| since.is_some_and(|it| now - it >= time);
         let may_repair: bool = self.repair_began.is_none() || is_over(self.repair_began, self.repair_pause);
         if is_over(self.doubt, grace + TURN * self.rank) && may_repair && self.wanted.is_none() {
-            self.wanted = Some((Wanted { index: self.position(), seconds: 0 }, now));
+            self.wanted = Some((Wanted { index: self.gap_end, seconds: 0 }, now));
             (self.repair_began, self.repair_ended) = (Some(now), None);
         }
         // The next repair does not end the alarm before it has worked.
@@ -130,7 +139,10 @@ impl State {
         // A backup from before the first file shows no gap.
         let is_cut = |it: &Name| !is_chained(&it) && coverage.start().is_some_and(|start| start <= it.index);
         self.has_old_gaps = self.start_seconds.is_some() && backups.iter().any(is_cut);
-        self.doubt = self.start_seconds.is_none().then(|| self.doubt.unwrap_or(now));
+        match self.start_seconds {
+            Some(_) => self.doubt = None,
+            None => self.note_gap(coverage.start_of(end), now),
+        }
     }
 
     /// Called if the history has no file yet.

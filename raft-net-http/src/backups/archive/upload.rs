@@ -121,7 +121,7 @@ impl Upload<'_> {
                 return Ok(true);
             } else if read.previous.index > after {
                 let mut state = shared.state();
-                state.doubt.get_or_insert_with(Instant::now);
+                state.note_gap(read.previous.index, Instant::now());
                 state.saved = read.previous.index;
                 node.record_archived(read.previous.index);
             }

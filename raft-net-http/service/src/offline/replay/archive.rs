@@ -100,11 +100,10 @@ impl Replay<'_> {
         let open = || archive.open_backup(start).and_then(BackupReader::new);
         let mut reader = open()?;
         let Header { cluster_id, snapshot, .. } = reader.header().clone();
+        check_form(&mut open()?, self.form)?;
         check_version(snapshot.membership.version(), self.version)?;
-        if let Err(error) = replayer.restore(&snapshot, &mut reader) {
-            check_form(&mut open()?, self.form)?;
-            return Err(format!("{error}; to begin with another backup, name it with --from").into());
-        }
+        let advice = |error: String| format!("{error}; to begin with another backup, name it with --from");
+        replayer.restore(&snapshot, &mut reader).map_err(advice)?;
         Ok(cluster_id)
     }
 

@@ -93,6 +93,19 @@ fn a_repair_that_fails_raises_the_alarm() {
 }
 
 #[test]
+fn a_repair_that_waits_also_closes_a_later_gap() {
+    let scene = Scene::new();
+    assert_eq!([(1, 200), (3, 200), (4, 300)].map(|it| scene.at(it.0, it.1).0), [None, Some(200), Some(300)]);
+}
+
+#[test]
+fn a_start_without_the_destination_is_no_gap() {
+    let (mut state, began) = (State::default(), Instant::now());
+    [0, 9].into_iter().for_each(|minutes| state.follow(LogIndex(90), LogIndex(99), began + MINUTE * minutes));
+    assert_eq!((state.wanted, state.unsaved), (None, 9));
+}
+
+#[test]
 fn a_backup_from_before_the_archive_is_no_gap() {
     let mut scene = Scene::new();
     scene.backups[0].index = LogIndex(2);
