@@ -37,7 +37,9 @@ impl<S: 'static, M: Auction> Running<S, M> {
     fn await_health(&self, holds: impl Fn(&Value) -> bool) {
         let health =
             || serde_json::from_str::<Value>(&self.get("/raft/v1/cluster")).unwrap()["health"].take();
-        eventually(|| holds(&health()).then_some(()));
+        let minute = std::time::Duration::from_secs(60);
+        let held = raft_harness::poll(minute, minute / 2000, || holds(&health()).then_some(()));
+        assert!(held.is_some(), "{:#}", health());
     }
 
     fn await_chain(&self) {
@@ -177,6 +179,8 @@ async fn old_copies_of_the_disks_mix_no_histories() {
     for (name, bids) in [("data", 2), ("copy", 4)] {
         let node = Running::start(&folder, house::<Price>(), name, &[]).await;
         node.await_chain();
+        // Entries with the same index, term and time count as equal.
+        std::thread::sleep(std::time::Duration::from_millis(300 * bids));
         node.file((1..=bids).map(|cents| bid("vase", name, cents))).await;
         node.stop().await;
     }
@@ -216,6 +220,7 @@ async fn a_failing_destination_delays_no_write_and_fails_health_only_after_a_gap
         ("request_timeout_ms", "2000"),
     ];
     let node = Running::start(&folder, house::<Price>(), "data", &flags).await;
+    deliver(&node.raft, &Received::default());
     node.await_chain();
     let (backups, away) = (folder.path("backups"), folder.path("away"));
     fs::rename(&backups, &away).unwrap();
@@ -227,8 +232,10 @@ async fn a_failing_destination_delays_no_write_and_fails_health_only_after_a_gap
     let has = |health: &Value, name: &str| health["problems"].to_string().contains(name);
     node.await_health(|it| has(it, "archive_is_behind") && it["is_healthy"] == true);
     node.stop().await;
-    // The hold begins before the archive has responded.
+    // The hold begins before the archive has responded. The interval limits the backoff of the repair.
+    let flags = [&flags[..], &[("backup_interval", "10s")]].concat();
     let node = Running::start(&folder, house::<Price>(), "data", &flags).await;
+    deliver(&node.raft, &Received::default());
     node.raft.write(bid("vase", "a", 50)).await.unwrap();
     node.raft.node().snapshot().await.unwrap();
     assert!(node.raft.node().status().await.first_index.0 < 10);

@@ -116,21 +116,36 @@ impl Archive {
 
     /// Returns the last entry that is known to precede a time, and a sentence that says so.
     pub fn find(&mut self, time_ms: u64) -> Result<(LogIndex, String), String> {
-        // With correct clocks, these indexes are less than a file apart.
-        let (later, earlier): (Vec<&FileName>, Vec<_>) =
-            self.files.iter().partition(|it| it.seconds >= time_ms / 1000);
-        let ends = [later.iter().map(|it| it.first).min(), earlier.iter().map(|it| it.last).max()];
-        let (low, high) = (ends.iter().flatten().min(), ends.iter().flatten().max());
-        let high: LogIndex = *high.ok_or("the archive has no readable file")?;
-        let high =
-            later.iter().filter(|it| it.seconds == time_ms / 1000).fold(high, |high, it| high.max(it.last));
-        let heads: Heads = self.heads(low.map_or(high, |it| it.previous()), high.next());
+        let heads: Heads = self.heads_around(time_ms);
         let Moment { mark, distant_next } = heads.timeline.find(time_ms)?;
         if let Some(next) = distant_next {
             self.check_idle(mark, next)?;
         }
         let time: String = shown(mark.to_ms.min(time_ms));
         Ok((mark.index, format!("chose entry {}, which was the last one at {time}", mark.index)))
+    }
+
+    /// Reads few files if the clocks are right, and otherwise all those whose dates contradict each other.
+    fn heads_around(&mut self, time_ms: u64) -> Heads {
+        let seconds: u64 = time_ms / 1000;
+        let later = self.files.iter().filter(|it| it.seconds >= seconds).map(|it| it.first.previous()).min();
+        let earlier = self.files.iter().filter(|it| it.seconds <= seconds).map(|it| it.last).max();
+        let ends = || later.into_iter().chain(earlier);
+        let (mut low, mut high) = (ends().min().unwrap_or_default(), ends().max().unwrap_or_default().next());
+        // A file has no marks if its node had no quorum, or has restarted before it saved them.
+        let mut step: u64 = 1;
+        loop {
+            let heads: Heads = self.heads(low, high);
+            let (has_earlier, has_later) = heads.timeline.sides_of(time_ms);
+            let before = self.files.iter().map(|it| it.last).filter(|last| !has_earlier && *last < low).max();
+            let after = self.files.iter().map(|it| it.first).find(|first| !has_later && *first > high);
+            if before.or(after).is_none() {
+                return heads;
+            }
+            low = before.map_or(low, |it| LogIndex(it.0.saturating_sub(step)));
+            high = after.map_or(high, |it| LogIndex(it.0.saturating_add(step)));
+            step = step.saturating_mul(4);
+        }
     }
 
     /// Fails unless the entries between two marks are known to contain no command.

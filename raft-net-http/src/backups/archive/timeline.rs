@@ -50,6 +50,14 @@ impl Timeline {
         Timeline { marks, latest, earliest }
     }
 
+    /// Returns whether any mark is not later than this time, and whether any is not earlier.
+    pub(super) fn sides_of(&self, time_ms: u64) -> (bool, bool) {
+        (
+            self.earliest.first().is_some_and(|it| *it <= time_ms),
+            self.latest.last().is_some_and(|it| *it >= time_ms),
+        )
+    }
+
     /// Returns a mark that contains no entry from after `time_ms`.
     pub(super) fn find(&self, time_ms: u64) -> Result<Moment, String> {
         let place: usize = self.latest.partition_point(|latest| *latest < time_ms);

@@ -38,6 +38,8 @@ pub enum Command {
     Keys(keys::Keys),
     /// Writes with TLS, compared with none
     Tls(throughput::Tls),
+    /// Writes with the log archive, compared with none, and its bytes per write
+    Archive(throughput::Archive),
     /// Writes to few and to many groups
     Groups(throughput::Groups),
     /// Writes to more and more emulated machines with shards, compared with three without. Needs root
@@ -76,6 +78,7 @@ impl Command {
             Command::Json(command) => command.run(rounds),
             Command::Keys(command) => command.run(rounds),
             Command::Tls(command) => command.run(rounds),
+            Command::Archive(command) => command.run(rounds),
             Command::Groups(command) => command.run(rounds),
             Command::Scale(command) => command.run(rounds),
             Command::Delay(command) => command.run(rounds),

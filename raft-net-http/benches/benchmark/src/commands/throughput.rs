@@ -1,6 +1,6 @@
-//! `writes`, `tls` and `groups`: the throughput of the Rust client.
+//! `writes`, `tls`, `archive` and `groups`: the throughput of the Rust client.
 
-use std::{sync::Arc, time::Duration};
+use std::{fs, sync::Arc, time::Duration};
 
 use clap::Args;
 
@@ -83,6 +83,37 @@ impl Tls {
             }
             cluster.start_voters()?;
             measure(Some(&cluster), &Load::writes(&cluster).await?, &[self.in_flight], self.seconds).await
+        })
+    }
+}
+
+#[derive(Args)]
+pub struct Archive {
+    /// Numbers of concurrent writes
+    #[arg(long, value_parser = positive(), value_delimiter = ',', default_value = "1,256")]
+    in_flight: Vec<u32>,
+    /// Duration of each measurement
+    #[arg(long, value_parser = positive(), default_value_t = 5)]
+    seconds: u32,
+}
+
+impl Archive {
+    pub fn run(&self, rounds: Rounds) -> Result {
+        rounds.compare(&["none", "archive"], async |variant| {
+            let flags = format!("--log-archive={} --backup-to", *variant == "archive");
+            let mut cluster = Cluster::new(&Program::Plain, 3, &flags);
+            let backups = cluster.processes.path("backups");
+            cluster.flags.push(backups.clone().into());
+            cluster.start_voters()?;
+            let load = Load::writes(&cluster).await?;
+            let mut figures = measure(Some(&cluster), &load, &self.in_flight, self.seconds).await?;
+            // A clean stop saves the rest.
+            cluster.voters().for_each(|node| _ = cluster.processes.signal(node, "TERM"));
+            let files = fs::read_dir(backups.join("archive")).into_iter().flatten();
+            let bytes = files.map(|file| Ok(file?.metadata()?.len())).sum::<Result<u64>>()?;
+            let per_write = bytes as f64 / cluster.voters().count() as f64 / load.acknowledged() as f64;
+            figures.push(("Archived bytes per write and node".into(), per_write));
+            Ok(figures)
         })
     }
 }
