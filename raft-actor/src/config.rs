@@ -110,8 +110,8 @@ pub struct Config {
     /// followers that are slightly behind. Fewer stay if they are larger than `snapshot_bytes`, or if the
     /// disk is short of space. Default: 10,000.
     pub trailing_entries: u64,
-    /// Take a snapshot before the first command, and then compact the first log entry. No later build, setting
-    /// or new node then changes the initial state. Use the same value on every node. Default: false.
+    /// Take a snapshot before the first command, and then compact the first log entry. No later build,
+    /// setting or new node then changes the initial state. Use the same value on every node. Default: false.
     pub initial_snapshot: bool,
     /// Maximum size of the snapshot data in one message, in bytes. At least 1. Default: 1 MiB.
     pub snapshot_chunk_bytes: u64,

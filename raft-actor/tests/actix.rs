@@ -81,9 +81,11 @@ async fn a_write_without_a_waiting_caller_is_applied() {
     let runtime: SharedRuntime = Arc::new(ActixRuntime::new(1).expect("the runtime starts"));
     let nodes = three_nodes(runtime).await;
     let actor = RaftNode::new(nodes[0].clone()).start();
+    // Before the first election, concurrent writes can overtake each other.
+    actor.send(Write::<Sum>(22)).await.expect("the actor runs").expect("the write succeeds");
     actor.do_send(Write::<Sum>(20));
-    let outcome = actor.send(Write::<Sum>(22)).await.expect("the actor runs");
-    assert_eq!(outcome.map(|(_, value)| value), Ok(42));
+    let applied = nodes[0].wait_for(|sum| (sum.0 == 42).then_some(()));
+    tokio::time::timeout(std::time::Duration::from_secs(60), applied).await.expect("it is applied").unwrap();
     for node in nodes {
         node.shutdown().await;
     }

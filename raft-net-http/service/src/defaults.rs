@@ -24,7 +24,7 @@ pub enum Defaults {
     /// | `voters_return = true` | A voter that returns gets its place back from the spare. |
     /// | `client_routes = false` | Only your handlers submit commands, until you call `with_client_routes`. |
     /// | `initial_snapshot = true` | No later build or setting changes the initial state of a cluster. |
-    /// | `log_archive = true` | With `backup_to`, `replay` can return to any moment since the oldest backup. |
+    /// | `log_archive = true` | With `backup_to`, `replay` can return to any recent moment. |
     ///
     /// It also makes `export` print whole floats as numbers, as with `--plain-floats`.
     V2,

@@ -69,7 +69,7 @@ enum Command {
         #[arg(long, value_name = "BACKUP")]
         out: PathBuf,
     },
-    /// Apply the log of a stopped node or the log archive with this build, and print each command with its output
+    /// Apply the log of a stopped node or the log archive, and print each command with its output
     Replay(replay::Options),
 }
 

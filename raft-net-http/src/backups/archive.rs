@@ -26,9 +26,6 @@ pub(super) use self::history::{delete_expired, last_command};
 use self::state::Archiving;
 use super::location::Location;
 
-/// The directory in `backup_to`. Releases before 0.1.6 ignore it.
-pub(super) const DIRECTORY: &str = "archive";
-
 /// How often both threads look at the node.
 const TICK: Duration = Duration::from_millis(250);
 

@@ -7,7 +7,10 @@ use std::{
 
 use raft_actor_protocol::parse_bool;
 
-use super::{archive::DIRECTORY, destination::Destination, directory::Directory};
+use super::{destination::Destination, directory::Directory};
+
+/// The directory of the log archive in `backup_to`. Releases before 0.1.6 ignore it.
+pub(super) const ARCHIVE: &str = "archive";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Location {
@@ -87,9 +90,9 @@ impl Location {
     /// Does the same for the log archive. In a directory, its files leave `room` bytes free.
     pub(crate) fn open_archive(&self, writer: &str, room: u64) -> io::Result<Box<dyn Destination>> {
         match self {
-            Location::Directory(path) => Ok(Box::new(Directory::nested(&path.join(DIRECTORY), writer, room))),
+            Location::Directory(path) => Ok(Box::new(Directory::nested(&path.join(ARCHIVE), writer, room))),
             Location::Bucket { bucket, path } => {
-                let path: String = format!("{path}/{DIRECTORY}").trim_start_matches('/').to_owned();
+                let path: String = format!("{path}/{ARCHIVE}").trim_start_matches('/').to_owned();
                 Location::Bucket { bucket: bucket.clone(), path }.open(writer)
             }
         }

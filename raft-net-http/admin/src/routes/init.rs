@@ -204,8 +204,8 @@ impl Nodes {
         let name: &str = &last.name;
         let archive: String = last.archived_command().map_or(String::new(), |index| {
             format!(
-                "; the log archive has commands that no backup has, up to entry {index}; to keep them, run your \
-                 program with `replay BACKUP_TO --out FILE`, and pass --restore FILE"
+                "; the log archive has commands that no backup has, up to entry {index}; to keep them, run \
+                 your program with `replay BACKUP_TO --out FILE`, and pass --restore FILE"
             )
         });
         Err(refuse(match chosen {

@@ -8,8 +8,7 @@ use raft_actor::internal::offline::{Fault, Token, Tokens};
 use rmp::Marker;
 
 use super::{
-    Result, json,
-    lines::Line,
+    json,
     packing::{Packed, begin, pack, set_count},
 };
 
@@ -51,7 +50,9 @@ impl WholeFloats {
     }
 }
 
-const FIELD: &str = "floats";
+pub(super) const FIELD: &str = "floats";
+
+pub(super) type Listed = BTreeMap<String, BTreeSet<i64>>;
 
 /// jq keeps the digits of an integer up to this one.
 const EXACT_MAX: f64 = (1_u64 << 53) as f64;
@@ -60,7 +61,7 @@ const EXACT_MAX: f64 = (1_u64 << 53) as f64;
 /// items of a list, so their positions would not do.
 #[derive(Default)]
 pub(super) struct ListedFloats {
-    floats: BTreeMap<String, BTreeSet<i64>>,
+    floats: Listed,
     /// The same for the integers of the line, once a float needs them.
     integers: Option<BTreeSet<(String, i64)>>,
 }
@@ -94,15 +95,11 @@ impl ListedFloats {
         }
     }
 
-    /// Removes the field `floats` from a line, and turns the integers that it lists into floats.
-    pub(super) fn restore(number: u64, object: Vec<u8>) -> Result<Vec<u8>> {
-        let line = Line::new(number, &object)?;
-        let Some(floats) = line.optional::<BTreeMap<String, BTreeSet<i64>>>(FIELD)? else {
-            return Ok(object);
-        };
+    /// Returns a line with these `fields`, in which the integers that `floats` lists are floats.
+    pub(super) fn restore(floats: &Listed, fields: &[(&str, &[u8])]) -> Result<Vec<u8>, Fault> {
         let mut is_float =
             |name: &str, integer: i64| floats.get(name).is_some_and(|it| it.contains(&integer));
-        let (mut out, others) = (Vec::new(), line.fields.iter().filter(|(field, _)| *field != FIELD));
+        let (mut out, others) = (Vec::new(), fields.iter().filter(|(field, _)| *field != FIELD));
         set_count(others.clone().count() as u32, begin(Marker::Map32, &mut out), &mut out);
         for (field, value) in others {
             out.extend(pack(field));

@@ -19,7 +19,7 @@ pub(crate) use super::packing::pack;
 use super::{
     Result,
     counts::Counts,
-    floats::{ListedFloats, WholeFloats},
+    floats::{self, ListedFloats, WholeFloats},
     json,
     packing::Packed,
 };
@@ -171,8 +171,11 @@ pub(super) fn read(file: impl Read, visit: &mut dyn FnMut(Line<'_>) -> Result<()
             true => format!("cannot read the file: {error}"),
             false => format!("line {number} is not valid JSON: {error}"),
         })?;
-        let object: Vec<u8> = ListedFloats::restore(number, object).map_err(in_line(number))?;
-        Line::new(number, &object).and_then(&mut *visit).map_err(in_line(number))?;
+        let with_floats = |line: Line<'_>| match line.optional(floats::FIELD)? {
+            Some(listed) => visit(Line::new(number, &ListedFloats::restore(&listed, &line.fields)?)?),
+            None => visit(line),
+        };
+        Line::new(number, &object).and_then(with_floats).map_err(in_line(number))?;
     }
     Ok(())
 }

@@ -46,7 +46,7 @@ pub(super) struct Options {
     /// In the log archive, stop at this time, such as 2027-01-04T15:30:00+01:00
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "until")]
     until_time: Option<u64>,
-    /// Write the state at that point to this new backup. The log archive needs no point, and then gives its end
+    /// Write the state at that point to this new backup. With the log archive, the default is its end
     #[arg(long, value_name = "BACKUP")]
     out: Option<PathBuf>,
     /// Write that backup although another build has applied the archived commands

@@ -1,7 +1,7 @@
 //! Sorts backups and archive files into histories.
 //!
-//! A restore, a recovery or an empty start begins another history, and can repeat the cluster id, the genesis,
-//! terms and indexes. Only the [`Lineage`] tells them apart.
+//! A restore, a recovery or an empty start begins another history, and can repeat the cluster id, the
+//! genesis, terms and indexes. Only the [`Lineage`] tells them apart.
 
 use std::{
     collections::BTreeMap,

@@ -1,5 +1,5 @@
-//! Reads one history from `backup_to`, for the subcommand `replay`. It changes nothing, and may run beside the
-//! nodes.
+//! Reads one history from `backup_to`, for the subcommand `replay`. It changes nothing, and may run beside
+//! the nodes.
 
 #![allow(missing_docs, reason = "the module is no part of the stable API")]
 
@@ -17,7 +17,6 @@ use raft_actor::{
 
 pub use super::timeline::parse_time;
 use super::{
-    DIRECTORY,
     coverage::Coverage,
     file::Opened,
     history::{Histories, History, Writers, members_in, visit},
@@ -27,7 +26,7 @@ use super::{
 use crate::backups::{
     destination::Destination,
     fetch::{as_url, read_header},
-    location::Location,
+    location::{ARCHIVE, Location},
     name::Name,
 };
 
@@ -78,7 +77,7 @@ impl Archive {
             |entry: std::fs::DirEntry| Name::parse(&entry.file_name().to_string_lossy()).is_some();
         let has_backups = || place.read_dir().is_ok_and(|entries| entries.flatten().any(is_backup));
         let has_log: bool = ["raft", "group0"].iter().any(|log| place.join(log).exists());
-        as_url(place).is_some() || (!has_log && (place.join(DIRECTORY).is_dir() || has_backups()))
+        as_url(place).is_some() || (!has_log && (place.join(ARCHIVE).is_dir() || has_backups()))
     }
 
     /// Chooses the history of the backup `from`, or the only one. Don't call this in async code.
@@ -237,8 +236,8 @@ impl Archive {
         let continues: bool = shared.map_or(previous == own.0, |shared| shared == own);
         if let Some(index) = (!continues).then_some(own.0.index).or(differing) {
             return Err(format!(
-                "the files differ at entry {index}, so they are from two histories, as after a start from old \
-                 copies of the disks; move the files of one history away"
+                "the files differ at entry {index}, so they are from two histories, as after a start from \
+                 old copies of the disks; move the files of one history away"
             ));
         }
         Ok(entries.split_off(usize::from(shared.is_some())))
@@ -268,7 +267,8 @@ impl Archive {
         let later = self.starts.iter().find(|start| start.index > index);
         let later = later.map_or(String::new(), |it| format!(", or begin after it with --from {}", it.name));
         format!(
-            "no readable file has the entries from {first} to {last}; stop before that gap with --until {first}{later}"
+            "no readable file has the entries from {first} to {last}; stop before that gap with \
+             --until {first}{later}"
         )
     }
 }

@@ -49,7 +49,8 @@ impl Replay<'_> {
         let others = Vec::from_iter(heads.builds.iter().map(String::as_str).filter(|it| *it != build_id()));
         if !others.is_empty() {
             let problem = format!(
-                "the nodes have applied these entries with the build {}, and this one, {}, can give them other results",
+                "the nodes have applied these entries with the build {}, and this one, {}, can give \
+                 them other results",
                 others.join(", "),
                 build_id()
             );

@@ -90,7 +90,8 @@ impl Comparison {
         };
         match self.new + self.results.len() as u64 {
             0 if self.has_other_digest => {
-                text += "\nwarning: the final states differ; unless a field or a type has changed, compare their exports";
+                text += "\nwarning: the final states differ; unless a field or a type has changed, \
+                         compare their exports";
             }
             0 => {}
             count => text += &format!("\nwarning: {count} further commands are in only one of the replays"),
