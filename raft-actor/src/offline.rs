@@ -11,7 +11,8 @@ use crate::{
     actors::applier::erase,
     backup::{Header, SavedShard, ShardWriter, write_file},
     core::counter_floor,
-    entry::SnapshotView,
+    entry::{SnapshotMeta, SnapshotView},
+    membership::{Membership, decision::Verdict},
     runtime::system_unix_time,
     sessions::Sessions,
     shards::{Sharded, group_machine},
@@ -45,6 +46,15 @@ pub fn replayer<M: BatchStateMachine>(machine: M) -> Result<Replayer, StateMachi
 /// Returns the replayer for a data group.
 pub fn group_replayer<M: Sharded>() -> Result<Replayer, StateMachineError> {
     Replayer::new(erase(group_machine::<M>()))
+}
+
+/// Returns whether a state contains a command that an operator has skipped later, according to `members`.
+pub fn contains_skipped(state: &SnapshotMeta, members: &Membership) -> bool {
+    members.decision().is_some_and(|it| {
+        it.verdict == Verdict::Skipped
+            && it.subject() <= state.last.index
+            && state.membership.decided_at() < it.at
+    })
 }
 
 /// Returns an index above all those that the cluster of a backup has used until now.

@@ -397,6 +397,7 @@ impl From<&Settings> for Listen {
             has_restore: settings.restore.is_some(),
             // A witness may lack the credentials.
             backup_to: settings.raft.backup_to.clone().filter(|_| !settings.witness),
+            has_archive: settings.raft.log_archive,
             data: settings.data.clone(),
         });
         let mut members: BTreeMap<NodeId, String> = settings.addresses();

@@ -3,7 +3,6 @@
 use std::{
     error::Error,
     future::ready,
-    path::Path,
     process::{self, ExitCode},
 };
 
@@ -60,7 +59,8 @@ impl<S: StateMachine + Serialize + DeserializeOwned> Service<S> {
             |machine| Program::in_memory(machine.expect(IN_MEMORY), Some(Codec::SERDE)),
         );
         builder.files = Files::LogAndSnapshots;
-        builder.initial_state = Some(|data, machine| InitialState::in_memory(data, machine, &Codec::SERDE));
+        builder.initial_state =
+            Some(|settings, machine| InitialState::in_memory(settings, machine, &Codec::SERDE));
         builder
     }
 }
@@ -97,7 +97,7 @@ fn start_error(error: StartError) -> Box<dyn Error> {
 /// A change to the builder of the node. That builder needs the node id, which comes with the settings.
 type Step<M> = Box<dyn FnOnce(NodeBuilder<Sessions<M>>) -> NodeBuilder<Sessions<M>> + Send>;
 
-type CheckInitialState<M> = fn(&Path, &M) -> Result<InitialState, String>;
+type CheckInitialState<M> = fn(&Settings, &M) -> Result<InitialState, String>;
 
 pub(crate) enum Machine<M> {
     Ready(M),
@@ -244,7 +244,7 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         storage::check(settings)?;
         match (&self.machine, self.initial_state) {
             (Machine::Ready(machine), Some(check)) => {
-                InitialState::for_check(settings, &|data| check(data, machine))
+                InitialState::for_check(settings, &|| check(settings, machine))
             }
             _ => Ok(()),
         }
@@ -333,7 +333,7 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         };
         let machine = machine.map_err(|error| error as Box<dyn Error>)?;
         let check = self.initial_state.filter(|_| !self.has_storage);
-        let initial_state = check.map(|check| check(&settings.data, &machine)).transpose()?;
+        let initial_state = check.map(|check| check(&settings, &machine)).transpose()?;
         let (database, unlisted) = (machine.database_monitor(), (self.unlisted_tables)(&machine));
         let mut builder = settings
             .configure(Node::builder(settings.node_id, Sessions::new(machine)))?

@@ -46,31 +46,36 @@ struct Change {
 
 impl InitialState {
     /// Fails if the state has changed, and a replica can still need it.
-    pub(crate) fn in_memory<M>(data: &Path, machine: &M, codec: &Codec<M>) -> Result<InitialState, String> {
+    pub(crate) fn in_memory<M>(
+        settings: &Settings,
+        machine: &M,
+        codec: &Codec<M>,
+    ) -> Result<InitialState, String> {
         // After the round trip, a new field has its default in both states.
         let recode = |bytes: &[u8]| guarded(&|| (codec.encode)(&(codec.decode)(bytes)?));
         let hash = |bytes: &[u8]| {
             catch_unwind(AssertUnwindSafe(|| (codec.hash)(&(codec.decode)(bytes).ok()?))).ok()?
         };
-        InitialState::check(data, build_of::<M>(), guarded(&|| (codec.encode)(machine)), &recode, &hash)
+        InitialState::check(settings, build_of::<M>(), guarded(&|| (codec.encode)(machine)), &recode, &hash)
     }
 
     /// Makes `--check-config` fail if the start would.
     pub(crate) fn for_check(
         settings: &Settings,
-        check: &dyn Fn(&Path) -> Result<InitialState, String>,
+        check: &dyn Fn() -> Result<InitialState, String>,
     ) -> Result<(), SettingsError> {
-        let problem: Option<String> = (!settings.witness).then(|| check(&settings.data).err()).flatten();
+        let problem: Option<String> = (!settings.witness).then(|| check().err()).flatten();
         problem.map_or(Ok(()), |it| Err(SettingsError { problems: vec![format!("data: {it}")] }))
     }
 
     fn check(
-        data: &Path,
+        settings: &Settings,
         build: u64,
         own: Option<Vec<u8>>,
         recode: &dyn Fn(&[u8]) -> Option<Vec<u8>>,
         hash: &dyn Fn(&[u8]) -> Option<u64>,
     ) -> Result<InitialState, String> {
+        let data: &Path = &settings.data;
         let stable_hash =
             |bytes: &[u8]| hash(bytes).filter(|it| (1..DECODINGS).all(|_| hash(bytes) == Some(*it)));
         let compare = |stored: &[u8], own: &[u8], is_same_build: bool| {
@@ -86,10 +91,11 @@ impl InitialState {
                     ("initial state has a list in another order than at the last start".to_owned(), false)
                 }
             };
-            // A value such as the time of the start must not prevent a mere restart.
+            // A value such as the time of the start must not prevent a mere restart, unless a snapshot would
+            // make it permanent on this node alone.
             Some(Change {
                 text,
-                affects_replay: !is_same_build || is_capacity,
+                affects_replay: !is_same_build || is_capacity || settings.raft.initial_snapshot,
                 is_in_use: has_first_entry(data),
             })
         };

@@ -154,7 +154,7 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
         let check = |settings: &Settings| {
             storage::check_sharded(settings, self.storage.is_none())?;
             let Some(codec) = M::CODEC.filter(|_| self.storage.is_none()) else { return Ok(()) };
-            InitialState::for_check(settings, &|data| InitialState::in_memory(data, &M::default(), &codec))
+            InitialState::for_check(settings, &|| InitialState::in_memory(settings, &M::default(), &codec))
         };
         let (settings, own) = Settings::of_this_process_with_own(&self.defaults.with_own(own), read, check);
         (self.settings(settings), own)
@@ -224,7 +224,7 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
         };
         let repair =
             if uses_files { storage::repair(&settings, storage::Files::Shards).await? } else { None };
-        let check = |codec| InitialState::in_memory(&settings.data, &M::default(), &codec);
+        let check = |codec| InitialState::in_memory(&settings, &M::default(), &codec);
         let initial_state = M::CODEC.filter(|_| uses_files).map(check).transpose()?;
         let builder: ShardedNodeBuilder<M> = match self.storage {
             Some(with_storage) => with_storage(&groups),

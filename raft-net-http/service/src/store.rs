@@ -66,7 +66,7 @@ pub fn builder<S: Store>() -> ServiceBuilder<View<'static>, StoreMachine<S>> {
         Program::stored::<StoreMachine<S>>(S::VERSION, Box::new(offline::Tables::of::<S>()))
     });
     builder.initial_state =
-        Some(|data, _| Ok(InitialState::of_store(data, &Schema(S::TABLES).queues().collect())));
+        Some(|settings, _| Ok(InitialState::of_store(&settings.data, &Schema(S::TABLES).queues().collect())));
     builder.unlisted_tables = |machine| unlisted::notice(&machine.new_view());
     builder
 }

@@ -32,8 +32,12 @@ impl Directory {
         Directory { path: path.to_owned(), part, room: 0, is_nested: false }
     }
 
-    pub(crate) fn nested(path: &Path, writer: &str, room: u64) -> Directory {
-        Directory { room, is_nested: true, ..Directory::new(path, writer) }
+    pub(crate) fn nested(self) -> Directory {
+        Directory { is_nested: true, ..self }
+    }
+
+    pub(crate) fn leaving(self, room: u64) -> Directory {
+        Directory { room, ..self }
     }
 
     fn create(&self) -> io::Result<()> {
@@ -138,7 +142,7 @@ fn check_space(file: &File, bytes: u64) -> io::Result<()> {
         return Ok(());
     }
     let problem = format!(
-        "the disk is too full, because {} MiB of it must stay free, and room for a snapshot",
+        "the disk is too full, because {} MiB of it must stay free, and room for a snapshot or backup",
         reserve >> 20
     );
     Err(io::Error::new(ErrorKind::StorageFull, problem))

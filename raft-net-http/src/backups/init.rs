@@ -22,7 +22,7 @@ use super::{
     archive::last_command,
     fetch::{as_url, copy_of, download, on_thread, read_header},
     lineage::Lineage,
-    location::Location,
+    location::{Location, unless_foreign},
     name::Name,
 };
 
@@ -35,6 +35,7 @@ pub struct InitSettings {
     pub witness: bool,
     pub has_restore: bool,
     pub(crate) backup_to: Option<String>,
+    pub(crate) has_archive: bool,
     pub(crate) data: PathBuf,
 }
 
@@ -87,12 +88,12 @@ impl InitSettings {
     pub fn last_saved(&self) -> Result<Option<LastSaved>, String> {
         let Some(place) = &self.backup_to else { return Ok(None) };
         let location: Location = Location::parse(place)?;
-        on_thread(|| last_saved(&location))
+        on_thread(|| last_saved(&location, self.has_archive))
             .map_err(|error| format!("cannot look for earlier backups in {location}: {error}"))
     }
 }
 
-fn last_saved(location: &Location) -> io::Result<Option<LastSaved>> {
+fn last_saved(location: &Location, has_archive: bool) -> io::Result<Option<LastSaved>> {
     let destination = location.open("")?;
     let mut names: Vec<(SystemTime, u64, Name)> = Vec::new();
     for name in destination.list()?.iter().filter_map(|file| Name::parse(file)) {
@@ -108,7 +109,10 @@ fn last_saved(location: &Location) -> io::Result<Option<LastSaved>> {
     let indexes = names.iter().filter(|it| it.2.cluster == last.cluster).map(|it| it.2.index);
     let index_max: LogIndex = indexes.fold(last.index, LogIndex::max);
     let archived: LogIndex = match &snapshot {
-        Some(snapshot) => last_command(&*location.open_archive("", 0)?, &last, &snapshot.membership)?,
+        Some(snapshot) => unless_foreign(
+            last_command(&*location.open_archive("", 0)?, &last, &snapshot.membership),
+            has_archive,
+        )?,
         None => LogIndex(0),
     };
     Ok(Some(LastSaved { name: last.to_string(), saved, snapshot, index_max, archived }))

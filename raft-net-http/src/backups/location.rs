@@ -78,8 +78,13 @@ impl Location {
     /// Contacts no server yet. Don't call this in async code. `writer` names the unfinished file in a
     /// directory, so it must differ between processes that share the directory.
     pub(crate) fn open(&self, writer: &str) -> io::Result<Box<dyn Destination>> {
+        self.open_leaving(writer, 0)
+    }
+
+    /// In a directory, each new file leaves `room` further bytes free.
+    pub(crate) fn open_leaving(&self, writer: &str, room: u64) -> io::Result<Box<dyn Destination>> {
         match self {
-            Location::Directory(path) => Ok(Box::new(Directory::new(path, writer))),
+            Location::Directory(path) => Ok(Box::new(Directory::new(path, writer).leaving(room))),
             #[cfg(feature = "s3")]
             Location::Bucket { bucket, path } => Ok(Box::new(super::bucket::Bucket::new(bucket, path)?)),
             #[cfg(not(feature = "s3"))]
@@ -87,16 +92,27 @@ impl Location {
         }
     }
 
-    /// Does the same for the log archive. In a directory, its files leave `room` bytes free.
+    /// Does the same for the log archive.
     pub(crate) fn open_archive(&self, writer: &str, room: u64) -> io::Result<Box<dyn Destination>> {
         match self {
-            Location::Directory(path) => Ok(Box::new(Directory::nested(&path.join(ARCHIVE), writer, room))),
+            Location::Directory(path) => {
+                Ok(Box::new(Directory::new(&path.join(ARCHIVE), writer).nested().leaving(room)))
+            }
             Location::Bucket { bucket, path } => {
                 let path: String = format!("{path}/{ARCHIVE}").trim_start_matches('/').to_owned();
                 Location::Bucket { bucket: bucket.clone(), path }.open(writer)
             }
         }
     }
+}
+
+/// Without `log_archive`, something else can have the name of that directory.
+pub(super) fn unless_foreign<T: Default>(result: io::Result<T>, has_archive: bool) -> io::Result<T> {
+    const FOREIGN: [io::ErrorKind; 2] = [io::ErrorKind::PermissionDenied, io::ErrorKind::NotADirectory];
+    result.or_else(|error| match !has_archive && FOREIGN.contains(&error.kind()) {
+        true => Ok(T::default()),
+        false => Err(io::Error::new(error.kind(), format!("in its directory `{ARCHIVE}`: {error}"))),
+    })
 }
 
 /// Refuses what was meant as something else. A node would create such a directory on its own disk.

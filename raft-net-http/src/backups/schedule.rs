@@ -29,7 +29,7 @@ use super::{
     attempt::{Attempt, Memory, with_header},
     directory::share_disk,
     lineage::has_incarnations,
-    location::Location,
+    location::{Location, unless_foreign},
     name::Name,
     progress::Progress,
     source::Source,
@@ -189,6 +189,16 @@ impl Schedule {
         Some(now.as_millis() % interval >= interval * rank / (2 * with_state.len() as u128))
     }
 
+    /// Only the backup of the next interval lets old files expire, so a further one in this interval must
+    /// leave room for it.
+    fn room_for_next(&self, location: &Location, cluster: ClusterId, now: Duration) -> io::Result<u64> {
+        let (destination, length) = (location.open("")?, self.interval.as_secs());
+        let names = destination.list()?.into_iter().filter_map(|file| Name::parse(&file));
+        let current =
+            names.filter(|it| it.cluster == cluster && it.seconds / length == now.as_secs() / length);
+        current.max().map_or(Ok(0), |name| Ok(2 * destination.metadata(&name.to_string())?.0))
+    }
+
     /// Returns the backup of the current interval, and saves it first if there is none. Then deletes old
     /// ones, and also returns the result of that. Unless this node has written that backup, it deletes only
     /// its own, for which it may be the only one with the permission.
@@ -201,7 +211,8 @@ impl Schedule {
         memory: &mut Memory,
     ) -> io::Result<(Name, io::Result<()>)> {
         let own: String = format!("cluster{}-node{}", source.cluster.0, node.id().0);
-        let (destination, to) = (location.open(&own)?, location.to_string());
+        let room = wanted.map(|_| self.room_for_next(location, source.cluster, now)).transpose()?;
+        let (destination, to) = (location.open_leaving(&own, room.unwrap_or(0))?, location.to_string());
         let mut attempt = Attempt {
             destination: &*destination,
             to: &to,
@@ -226,7 +237,7 @@ impl Schedule {
         let expired = delete_expired(&*archive, (source.cluster, node.id(), &members), || {
             attempt.oldest_index(&members)
         });
-        Ok((name, deleted.and(expired)))
+        Ok((name, deleted.and(unless_foreign(expired, self.archive_interval.is_some()))))
     }
 }
 

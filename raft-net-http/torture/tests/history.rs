@@ -253,3 +253,62 @@ fn the_check_of_the_settings_refuses_another_initial_state_beside_a_running_node
         !output.status.success() && String::from_utf8(output.stderr).unwrap().contains("`feed.capacity`")
     );
 }
+
+mod as_root {
+    use raft_harness::small_disk::SmallDisk;
+
+    use super::*;
+
+    #[test]
+    #[ignore = "needs root, to mount a tmpfs"]
+    fn neither_the_archive_nor_its_repairs_take_the_room_of_the_next_backup() {
+        let mut processes = Processes::new(1);
+        let backups = processes.path("backups");
+        let _disk = SmallDisk::new(backups.clone(), 24).unwrap();
+        let operator = Operator::new([processes.address(1)], Duration::from_secs(5));
+        let put = || {
+            let command = json!({ "Put": { "key": "a", "value": "v".repeat(1_900_000) } });
+            wait_for(TIMEOUT, "a write", || operator.write(&command).ok());
+        };
+        let start = |processes: &mut Processes, flags: &str| {
+            processes.kill(1);
+            let mut command = Command::new(env!("CARGO_BIN_EXE_test-app"));
+            command.args(processes.node_flags(1, 1)).args(flags.split_whitespace());
+            command.args(
+                flags
+                    .contains("archive")
+                    .then_some(["--backup-to".as_ref(), backups.as_os_str()])
+                    .iter()
+                    .flatten(),
+            );
+            processes.spawn(1, command).unwrap();
+        };
+        start(&mut processes, "");
+        put();
+        let flags = "--log-archive --archive-interval 1s --backup-interval 9000d --request-timeout-ms 1000";
+        start(&mut processes, flags);
+        processes.wait_for_log(1, "saved and verified a backup");
+        let problems = || format!("{:?}", operator.cluster_health().map(|it| it.1.problems));
+        wait_until(TIMEOUT, "a full archive", || {
+            put();
+            std::thread::sleep(Duration::from_millis(1500));
+            processes.log(1).contains("too full")
+        });
+        // A restart replaces the hour between two repairs.
+        while !problems().contains("archive_broken") {
+            start(&mut processes, flags);
+            let repairs = processes.log(1).matches("saved and verified a backup").count();
+            put();
+            wait_for(TIMEOUT, "a purge", || operator.purge().ok());
+            wait_until(TIMEOUT, "a repair or the alarm", || {
+                processes.log(1).matches("saved and verified a backup").count() > repairs
+                    || problems().contains("archive_broken")
+            });
+        }
+
+        start(&mut processes, "--log-archive --archive-interval 1s --backup-interval 5s --backup-keep 1");
+        processes.wait_for_log(1, "deleted files of the log archive");
+        wait_until(TIMEOUT, "the end of the alarms", || !problems().contains("archive_"));
+        processes.kill(1);
+    }
+}

@@ -11,7 +11,7 @@ use std::{
 use raft_actor::{
     ClusterId, GroupId, LogId, LogIndex, Membership, NodeId, StateMachineError,
     entry::{Entry, LogState, Payload, SnapshotMeta},
-    internal::offline::{ReplayFailure, Replayed, Replayer, Token, Tokens, without_mark},
+    internal::offline::{ReplayFailure, Replayed, Replayer, Token, Tokens, contains_skipped, without_mark},
     shards::MAP_GROUP,
 };
 use raft_net_http::internal::{Archive, parse_time};
@@ -30,6 +30,8 @@ use super::{
 use crate::form;
 
 const READ_BYTES: u64 = 1 << 20;
+
+const SKIPPED_LATER: &str = "contains a command that an operator has skipped since";
 
 #[derive(clap::Args)]
 pub(super) struct Options {
@@ -216,6 +218,9 @@ impl Replay<'_> {
                 || !is_of_log(&snapshot, stored, log, newest).await?
             {
                 return Err(format!("{} is the backup of another cluster", path.display()).into());
+            }
+            if log.memberships.iter().any(|(_, members)| contains_skipped(&snapshot, members)) {
+                return Err(format!("{} {SKIPPED_LATER}; pass an older backup", path.display()).into());
             }
             if !log.terms.contains(snapshot.last) {
                 let (first, last) = (log.purged().index, log.last().index);

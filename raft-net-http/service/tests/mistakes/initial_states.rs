@@ -92,8 +92,12 @@ async fn the_check_sees_the_order_of_a_list_but_not_that_of_a_set_and_its_notice
     let refusal = office::<5>(data.path(), &[STORED]).start().await.err().unwrap().to_string();
     assert!(refusal.contains("list in another order") && refusal.contains("raftctl purge"), "{refusal}");
     change_build(data.path());
-    let same_build = Service::builder(Office::<0> { free: vec![1, 2], ..Office::default() });
-    let raft = same_build.settings(settings(data.path(), &[])).start().await.unwrap();
+    let same_build = |flags| {
+        let builder = Service::builder(Office::<0> { free: vec![1, 2], ..Office::default() });
+        builder.settings(settings(data.path(), flags)).start()
+    };
+    assert!(same_build(&[STORED]).await.err().unwrap().to_string().contains("`free"));
+    let raft = same_build(&[]).await.unwrap();
     serving(raft, |_| {}, |address| await_notice(address, "can get other results")).await;
 }
 

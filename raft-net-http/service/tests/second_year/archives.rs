@@ -271,3 +271,37 @@ async fn format_1_is_replayed_and_another_build_needs_consent() {
     assert_eq!(raft.write(bid("vase", "c", 150)).await.unwrap(), Some("a".to_owned()));
     raft.node().shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replay_avoids_a_backup_with_a_command_that_an_operator_has_skipped() {
+    let folder = Folder::new();
+    let (backups, split) = (folder.path("backups"), Command::Split { lot: "vase".to_owned(), parts: 0 });
+    let node = Running::start(&folder, house::<Price>(), "data", &[]).await;
+    node.await_chain();
+    node.raft.write(open("vase", LONG)).await.unwrap();
+    node.raft.write(split).await.unwrap();
+    let later = folder.save(&node.raft, "later").await;
+    node.stop().await;
+    let node = Running::start(&folder, house::<Buggy>(), "data", &[]).await;
+    node.await_health(|it| it["problems"].to_string().contains("divide by zero"));
+    let failed = node.raft.node().status().await.applied_index.next();
+    let skip = || tokio::runtime::Handle::current().block_on(node.raft.node().skip_command(failed)).ok();
+    tokio::task::block_in_place(|| eventually(skip));
+    node.file([bid("vase", "a", 100)]).await;
+    node.stop().await;
+    let mut out = Vec::new();
+    let summary = house::<Buggy>().run_with(&["replay", &backups, "--from", &later], &mut out).unwrap();
+    assert!(summary.contains("an operator has skipped"), "{summary}");
+    assert_eq!(results(str::from_utf8(&out).unwrap()), json!([null, true, null]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_the_setting_something_else_may_have_the_name_of_the_archive() {
+    let folder = Folder::new();
+    fs::create_dir(folder.path("backups")).unwrap();
+    fs::write(folder.path("backups/archive"), "").unwrap();
+    let node = Running::start(&folder, house::<Price>(), "data", &[("log_archive", "false")]).await;
+    eventually(|| node.get("/metrics").contains("\nraft_backup_timestamp_seconds ").then_some(()));
+    assert!(!node.get("/raft/v1/cluster").contains("backups_not_deleted"));
+    node.stop().await;
+}

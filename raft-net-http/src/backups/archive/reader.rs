@@ -176,8 +176,8 @@ impl Archive {
         let earlier = || self.starts.iter().filter(|start| start.index <= last);
         let oldest = earlier().find(|start| is_oldest && coverage.end_from(start.index) >= last);
         let start: &Start = named.or(oldest).or(earlier().next_back()).ok_or_else(|| {
-            let first = self.starts.first().map_or(LogIndex(0), |start| start.index);
-            format!("the oldest backup already contains entry {first}, so no earlier state exists")
+            let oldest = self.starts.first().map(|it| format!("; the oldest contains entry {}", it.index));
+            format!("no usable backup is from before entry {}{}", last.next(), oldest.unwrap_or_default())
         })?;
         if coverage.end_from(start.index) < last {
             return Err(self.gap_after(coverage.end_from(start.index)));
@@ -190,6 +190,12 @@ impl Archive {
             ));
         }
         Ok(start.clone())
+    }
+
+    pub fn ignore_backup(&mut self, start: &Start, reason: &str) {
+        self.starts.retain(|it| it.name != start.name);
+        self.named.take_if(|it| it.name == start.name);
+        self.warnings.push(format!("{} {reason}", start.name));
     }
 
     pub fn open_backup(&self, start: &Start) -> io::Result<Box<dyn Read + '_>> {

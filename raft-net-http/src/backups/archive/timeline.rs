@@ -72,7 +72,8 @@ impl Timeline {
         if self.earliest.get(place + 1).is_some_and(|it| it.saturating_add(TOLERANCE_MS) < time_ms) {
             return Err(format!(
                 "a clock has jumped or the clocks disagree, because entries after {} have an earlier time; \
-                 list the commands, and pass an index with --until",
+                 pass an index with --until; if one node has had a wrong clock, you can instead move the \
+                 files with its number out of `archive`",
                 next.index
             ));
         }

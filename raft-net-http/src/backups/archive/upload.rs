@@ -201,6 +201,13 @@ impl Upload<'_> {
                 state.ask_for_first_backup(Instant::now());
             }
         }
+        // A file that does not fit must not keep the later entries out for good.
+        let oldest: LogIndex = history.backups.first().map_or(LogIndex(0), |backup| backup.index);
+        if self.pending.take_if(|(name, _)| name.last < oldest).is_some() {
+            state.take_marks(oldest.previous());
+            state.record_saved(oldest);
+            node.record_archived(oldest);
+        }
         state.survey(&coverage, &history.backups, Instant::now());
         Ok(())
     }

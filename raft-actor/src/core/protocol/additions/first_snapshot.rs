@@ -10,7 +10,7 @@ use super::state::Protocol;
 use crate::{
     core::Effect,
     entry::{Entry, Payload},
-    types::LogIndex,
+    types::{LogIndex, Time},
 };
 
 /// Returns the command of the application in a command of the log, if there is one.
@@ -21,7 +21,8 @@ pub(super) enum FirstSnapshot {
     #[default]
     Unneeded,
     AwaitsCommand(ApplicationPart),
-    Due,
+    /// The first command waits for the snapshot, at most until this time.
+    Due(Time),
 }
 
 impl Protocol {
@@ -30,7 +31,9 @@ impl Protocol {
         self.first_snapshot = match self.config.initial_snapshot && self.snapshots.enabled {
             false => FirstSnapshot::Unneeded,
             // A database has applied its commands in an earlier run.
-            true if self.dispatched_index.0 > 0 && !self.log.has_only_elections() => FirstSnapshot::Due,
+            true if self.dispatched_index.0 > 0 && !self.log.has_only_elections() => {
+                FirstSnapshot::Due(Time(0))
+            }
             true => FirstSnapshot::AwaitsCommand(part),
         };
         self
@@ -42,7 +45,7 @@ impl Protocol {
         let FirstSnapshot::AwaitsCommand(part) = self.first_snapshot else { return None };
         for (position, entry) in entries.iter().enumerate() {
             if let Payload::Command(command) = &entry.payload {
-                self.first_snapshot = FirstSnapshot::Due;
+                self.first_snapshot = FirstSnapshot::Due(self.now.after(self.config.request_timeout / 4));
                 return Some(position + usize::from(part(command).is_none()));
             }
         }
@@ -52,7 +55,7 @@ impl Protocol {
     /// The applier takes the snapshot after the entries that it has received so far.
     #[inline]
     pub(super) fn take_first_snapshot(&mut self) {
-        if !matches!(self.first_snapshot, FirstSnapshot::Due) {
+        if !matches!(self.first_snapshot, FirstSnapshot::Due(_)) {
             return;
         }
         if self.snapshots.latest.is_some() || self.snapshots.is_unsupported {
@@ -65,6 +68,14 @@ impl Protocol {
         {
             self.take_snapshot(Effect::TakeSnapshot);
         }
+    }
+
+    /// A large state, or one whose snapshot fails, must not stop the cluster.
+    #[inline]
+    pub(super) fn awaits_first_snapshot(&self) -> bool {
+        matches!(self.first_snapshot, FirstSnapshot::Due(until) if self.now < until)
+            && self.snapshots.is_taking
+            && !self.snapshots.is_waiting
     }
 
     /// Returns the entry that must leave the log once a snapshot covers it, or 0.

@@ -76,6 +76,7 @@ impl Protocol {
         while self.dispatched_index < last
             && self.snapshots.restoring.is_none()
             && !self.failures.is_rebuilding
+            && !self.awaits_first_snapshot()
             && self.applying.has_room(&self.config)
         {
             let (first, bytes_max) = (self.dispatched_index.next(), self.config.append_bytes_max);
@@ -86,7 +87,6 @@ impl Protocol {
                 Some(count) => {
                     self.dispatch(entries.slice(0, count));
                     self.take_first_snapshot();
-                    self.dispatch(entries.slice(count, entries.len()));
                 }
                 None => self.dispatch(entries),
             }

@@ -6,11 +6,14 @@ use raft_actor::{
     ClusterId, LogIndex,
     backup::{BackupReader, Header},
     entry::Payload,
-    internal::{build_id, offline::Replayer},
+    internal::{
+        build_id,
+        offline::{Replayer, contains_skipped},
+    },
 };
 use raft_net_http::internal::{Archive, Heads, Start};
 
-use super::{Replay, explain};
+use super::{Replay, SKIPPED_LATER, explain};
 use crate::offline::{
     Result,
     backups::{self, Content, check_form, saved},
@@ -43,9 +46,7 @@ impl Replay<'_> {
 
     fn use_archive(&mut self, archive: &mut Archive) -> Result<String> {
         let (last, choice) = self.choose_last(archive)?;
-        // A list shows all that it can. A backup needs only the shortest way.
-        let start: Start = archive.start_for(last, self.output.is_none())?;
-        let heads: Heads = archive.heads(start.index, last);
+        let (start, heads) = self.choose_start(archive, last)?;
         let others = Vec::from_iter(heads.builds.iter().map(String::as_str).filter(|it| *it != build_id()));
         if !others.is_empty() {
             let problem = format!(
@@ -94,6 +95,20 @@ impl Replay<'_> {
                     .map_or(String::new(), |it| format!(", from about {it}"));
                 Ok((end, format!("chose entry {end}, the last one in the archive{time}")))
             }
+        }
+    }
+
+    fn choose_start(&self, archive: &mut Archive, last: LogIndex) -> Result<(Start, Heads)> {
+        loop {
+            // A list shows all that it can. A backup needs only the shortest way.
+            let start: Start = archive.start_for(last, self.output.is_none())?;
+            let heads: Heads = archive.heads(start.index, last);
+            let backup =
+                archive.open_backup(&start).and_then(BackupReader::new).map(|it| it.header().clone());
+            if !backup.is_ok_and(|it| heads.skips.iter().any(|skip| contains_skipped(&it.snapshot, skip))) {
+                return Ok((start, heads));
+            }
+            archive.ignore_backup(&start, SKIPPED_LATER);
         }
     }
 
