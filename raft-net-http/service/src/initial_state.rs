@@ -103,9 +103,10 @@ impl InitialState {
         match &state.change {
             Some(Change { text: change, affects_replay: true, is_in_use: true }) => Err(format!(
                 "the {change}, so the commands in the log could get other results; keep the earlier value, \
-                 and change it in `apply`, as `set_capacity` does; a new field needs its initial value as \
-                 its serde default; to let a snapshot keep the earlier value, run `raftctl purge` with the \
-                 previous build; if no command so far depends on the value, delete {}",
+                 and change it in `apply`, as `set_capacity` does; take no value from a clock or by \
+                 chance; a new field needs its initial value as its serde default; to let a snapshot keep \
+                 the earlier value, run `raftctl purge` with the previous build; if no command so far \
+                 depends on the value, delete {}",
                 state.file.display()
             )),
             _ => Ok(state),

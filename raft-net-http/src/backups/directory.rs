@@ -109,7 +109,10 @@ impl Destination for Directory {
     fn check_writable(&self, _: &str) -> io::Result<()> {
         self.create()?;
         remove(&self.part)?;
-        self.write_part(&mut [Ok("probe".into())].into_iter()).and(remove(&self.part))
+        // A backup that must leave room needs as much again itself, and should fail before its copy.
+        let probe =
+            Directory { path: self.path.clone(), part: self.part.clone(), room: 2 * self.room, ..*self };
+        probe.write_part(&mut [Ok("probe".into())].into_iter()).and(remove(&self.part))
     }
 
     fn save(&self, name: &str, pieces: Pieces<'_>) -> io::Result<()> {

@@ -55,8 +55,10 @@ impl Progress {
         self.state().overdue_at.is_some()
     }
 
-    pub(super) fn fail(&self, error: String) {
-        self.state().error = Some(error);
+    /// Unless `is_due`, the interval has its backup, and only the log archive wants another one.
+    pub(super) fn fail(&self, error: String, is_due: bool) {
+        let mut state = self.state();
+        (state.error, state.overdue_at) = (Some(error), state.overdue_at.filter(|_| is_due));
     }
 
     /// Records that no backup is due. `newest` is in seconds since 1970.

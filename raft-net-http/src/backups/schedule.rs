@@ -166,7 +166,8 @@ impl Schedule {
                     }
                     let to: String = location.to_string();
                     tracing::warn!(target: LOG_TARGET, to, %error, backoff = ?pause, "cannot save a backup");
-                    progress.fail(format!("the last attempt to save it to {to} has failed ({error})"));
+                    let cause = format!("the last attempt to save it to {to} has failed ({error})");
+                    progress.fail(cause, done != Some(interval));
                 }
             }
             retry_at = Instant::now() + pause;
@@ -274,7 +275,7 @@ fn is_unrecorded(source: &Source, node: &dyn AnyNode, members: &Membership) -> b
 fn give_up(progress: &Progress, error: &io::Error) {
     tracing::error!(target: LOG_TARGET, %error, "this node saves no scheduled backups");
     progress.expect_within(Duration::ZERO);
-    progress.fail(error.to_string());
+    progress.fail(error.to_string(), true);
 }
 
 #[cfg(test)]
