@@ -221,8 +221,8 @@ pub(super) struct ElectionClock {
     /// How many more election timeouts this node waits, so that nodes with a higher priority can start an
     /// election first. `None` while there is a leader.
     pub(super) timeouts_to_skip: Option<usize>,
-    /// Whether a leader has asked for the last election of this node.
-    pub(super) is_chosen: bool,
+    /// The leader that has asked for the last election of this node, if any.
+    pub(super) chosen_by: Option<NodeId>,
 }
 
 /// Limits how far messages can raise the term in the current time window.
@@ -420,7 +420,7 @@ impl Protocol {
                 deadline: now,
                 needs_tick: false,
                 timeouts_to_skip: None,
-                is_chosen: false,
+                chosen_by: None,
             },
             term_window: TermWindow { since: now, first: hard_state.term },
             // The commit index is not part of the hard state (Raft Figure 2). See also `restart.rs`.

@@ -17,6 +17,12 @@ fn automation_does_no_harm_where_the_store_and_faults_meet() {
     assert_eq!(coverage.below(&[("databases found damaged", 1)]), Vec::<String>::new());
 }
 
+/// A leader stops while one follower has its turn, and the other replays its log.
+#[test]
+fn a_successor_that_is_behind_hands_over_once_its_predecessor_has_stopped() {
+    run(290).unwrap_or_else(|it| panic!("{it}"));
+}
+
 #[test]
 fn a_mixed_run_with_the_store_depends_only_on_its_seed() {
     assert_eq!(run(FIRST_SEED_WITH_STORE + 1), run(FIRST_SEED_WITH_STORE + 1));

@@ -50,11 +50,12 @@ impl Protocol {
     }
 
     /// Returns whether this node has won an election although it is behind, and still keeps its clients
-    /// waiting. That does not count if the previous leader has chosen it, perhaps for an operator.
+    /// waiting. That does not count if the previous leader has chosen it, perhaps for an operator. But a
+    /// leader that has stopped since may only have lacked a better choice at that moment.
     pub(crate) fn leads_from_behind(&self) -> bool {
         self.leadership().is_some_and(|leadership| {
             self.applied_index < leadership.term_start.min(self.leader_first.cleared)
-                && !self.elections.is_chosen
+                && !self.elections.chosen_by.is_some_and(|previous| self.is_in_contact(previous))
                 && self.now.since(leadership.elected_at) >= self.config.election_timeout_min
                 && self.is_behind(self.now)
         })

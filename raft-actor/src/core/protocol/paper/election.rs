@@ -59,12 +59,12 @@ impl Protocol {
     /// (Raft §5.2).
     pub(super) fn start_election(&mut self, leadership_transfer: bool) {
         let Some(term) = self.next_term().map(|term| self.skip_terms(term)) else { return };
+        self.elections.chosen_by = None;
         self.set_leader(None);
         self.restart_election_timeout();
         self.set_hard_state(term, Some(self.id));
         // The node's own vote counts when it is on disk, like any other vote.
         self.role = RoleState::Candidate { votes: Votes::new() };
-        self.elections.is_chosen = leadership_transfer;
         self.request_votes(term, false, leadership_transfer);
     }
 

@@ -131,6 +131,7 @@ impl Protocol {
         let is_from_leader = self.leader.is_none_or(|leader| leader == from);
         if is_from_leader && self.role() != Role::Leader && self.can_start_election() {
             self.start_election(true);
+            self.elections.chosen_by = Some(from);
         }
     }
 
