@@ -199,7 +199,7 @@ fn after_any_stops_within_the_timeout_votes_and_data_return() {
 
 #[test]
 fn with_voters_return_votes_and_data_return_after_any_outages() {
-    for (nodes, data_nodes, rounds) in [(4, 3, 2), (5, 3, 2), (6, 0, 1)] {
+    for (nodes, data_nodes, rounds) in [(4, 3, 9), (5, 3, 3), (6, 0, 2)] {
         let model = Model { returns_voters: true, ..Model::new(3, nodes, data_nodes) };
         for state in model.search(&combinations(nodes, &[Stops, Missed, Dead], 2), rounds) {
             assert_eq!(state.clone().settle(Faults::new(), |_, _| {}).key(), model.key(), "{}", state.key());
