@@ -188,6 +188,10 @@ async fn the_backup_of_a_cluster_with_the_same_settings_is_refused() {
     let flags = [("address", &*address), ("members", &format!("1={address}"))];
     for name in ["first", "second"] {
         let raft = folder.start(house::<Price>(), name, &flags).await;
+        // Until a cluster has recorded a disk, in its first milliseconds, nothing tells it from its twin.
+        while raft.node().status().await.membership.incarnation(raft.node().id()) == 0 {
+            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+        }
         raft.write(open(name, LONG)).await.unwrap();
         folder.save(&raft, &format!("{name}.backup")).await;
         raft.write(bid(name, "a", 1)).await.unwrap();
