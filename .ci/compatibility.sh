@@ -156,9 +156,12 @@ check_template() {
     mkdir "$copy"
     git archive "${releases[$1]}:example-app/template" | tar -x -m -C "$copy"
     sed -i -e "s|\"\.\./raft-actor/|\"$PWD/|" \
+        -e "/^raft-actor-testkit/s|git = \"$placeholder\"|path = \"$PWD/raft-actor/testkit\"|" \
         -e "s|git = \"$placeholder\"|path = \"$PWD/raft-net-http/service\"|" "$copy/Cargo.toml"
     cp Cargo.lock "$copy"
     cargo check --quiet --all-targets --manifest-path "$copy/Cargo.toml"
+    # Its tests serve three real nodes.
+    [ "$1" != "$baseline" ] || cargo_test --quiet --manifest-path "$copy/Cargo.toml"
 }
 
 step_older_releases() {

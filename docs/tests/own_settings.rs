@@ -40,17 +40,17 @@ fn help_and_check_config_cover_both_kinds_of_settings_and_the_storage() {
         assert!(code == 1 && text.contains("api_keys is not set") && text.contains("http_workers"), "{text}");
     }
     assert_eq!(
-        bank(&["--check-config", "--api-keys=a"]),
+        bank(&["--check-config", "--api-keys=anna=a"]),
         (0, "the configuration of node 1 is valid\n".into())
     );
     assert!(!directory.path().join("data").exists());
 
     let mut first = node("bank-public", directory.path(), &address);
-    let first = Process::spawn(first.arg("--api-keys=a")).unwrap();
+    let first = Process::spawn(first.arg("--api-keys=anna=a")).unwrap();
     await_server(&address);
     drop(first);
     for (mode, expected) in [("--check-config", "data: "), ("--join=false", "cannot start")] {
-        let (code, text) = bank(&[mode, "--api-keys=a", "--cluster-id=2"]);
+        let (code, text) = bank(&[mode, "--api-keys=anna=a", "--cluster-id=2"]);
         assert!(code == 1 && text.contains(expected), "{text}");
     }
 }
@@ -58,20 +58,22 @@ fn help_and_check_config_cover_both_kinds_of_settings_and_the_storage() {
 #[test]
 fn the_public_api_of_the_guide_checks_its_own_callers() {
     let (directory, address) = (tempfile::tempdir().unwrap(), crate::ports::reserve().to_string());
-    fs::write(directory.path().join("node.toml"), "api_keys = [\"a\", \"b\"]").unwrap();
+    fs::write(directory.path().join("node.toml"), "api_keys = [\"anna=a\", \"ben=b\"]").unwrap();
     let mut command = node("bank-public", directory.path(), &address);
     let bank =
         Process::spawn(command.arg("--config=node.toml").env("RAFT_SITE", "https://a.example")).unwrap();
     await_server(&address);
     let browse = |request: &str, key: &str| {
-        let page = "host: api.example.com\r\norigin: https://a.example\r\nidempotency-key: 1\r\n";
+        let page = "host: api.example.com\r\norigin: https://a.example\r\nidempotency-key: 1\r\n\
+                    access-control-request-method: POST\r\n";
         send(&*address, request, &format!("{page}authorization: Bearer {key}\r\n"), "")
     };
     for (method, key, status) in [("OPTIONS", "", "204"), ("POST", "c", "401"), ("POST", "b", "200")] {
-        let response = browse(&format!("{method} /api/deposit/anna/5"), key);
+        let response = browse(&format!("{method} /deposit/5"), key);
         assert_eq!(&response[9..12], status, "{response}");
         assert!(response.contains("access-control-allow-origin: https://a.example"), "{response}");
     }
+    assert!(browse("GET /about", "").ends_with("A bank\n"));
     assert!(browse("POST /raft/v1/write", "b").starts_with("HTTP/1.1 403"));
     bank.signal("TERM");
     assert!(bank.wait_for_exit(TIMEOUT).success());
@@ -81,9 +83,9 @@ fn the_public_api_of_the_guide_checks_its_own_callers() {
 fn a_program_with_own_settings_can_be_a_witness() {
     let (directory, address) = (tempfile::tempdir().unwrap(), crate::ports::reserve().to_string());
     let mut command = node("bank-public", directory.path(), &address);
-    let witness = Process::spawn(command.args(["--api-keys=a", "--witness", "--join"])).unwrap();
+    let witness = Process::spawn(command.args(["--api-keys=anna=a", "--witness", "--join"])).unwrap();
     await_server(&address);
-    for (request, status) in [("GET /livez", "200"), ("OPTIONS /api/deposit/anna/5", "404")] {
+    for (request, status) in [("GET /livez", "200"), ("OPTIONS /deposit/5", "404")] {
         assert_eq!(&send(&*address, request, "host: localhost\r\n", "")[9..12], status, "{request}");
     }
     witness.signal("TERM");
@@ -122,7 +124,7 @@ fn a_default_of_the_program_counts_unless_the_operator_sets_another_value() {
         let (directory, address) = (tempfile::tempdir().unwrap(), crate::ports::reserve().to_string());
         let mut template = Command::new(env!("CARGO_BIN_EXE_template"));
         template.args(node("counter", directory.path(), &address).get_args()).args(flags);
-        template.args(["--api-users=ada=token", "--webhook=stderr"]);
+        template.args(["--api-users=ada=token", "--webhook=stderr", "--deployment=test"]);
         let process = Process::spawn(template.current_dir(directory.path())).unwrap();
         await_server(&address);
         drop(process);

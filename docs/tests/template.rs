@@ -1,6 +1,7 @@
 //! What the template promises about its callers and its webhook.
 
 use std::{
+    io::Write,
     net::{TcpListener, TcpStream},
     process::Command,
     time::Duration,
@@ -24,7 +25,7 @@ const SEAT: &str = r#"{"type":"seat","seat":"A1"}"#;
 fn template(nodes: &Processes, users: &str, webhook: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_template"));
     command.envs([("RAFT_API_USERS", users), ("RAFT_WEBHOOK", webhook), ("NO_PROXY", "127.0.0.1")]);
-    command.args(nodes.node_flags(1, 1));
+    command.env("RAFT_DEPLOYMENT", "eu-prod").args(nodes.node_flags(1, 1));
     command
 }
 
@@ -37,16 +38,21 @@ fn start(webhook: &str) -> Processes {
 
 /// Returns the status and the body, with a space between them.
 fn call(nodes: &Processes, request: &str, headers: &str, body: &str) -> String {
-    let response = send(nodes.address(1), request, &format!("host: localhost\r\n{headers}"), body);
-    format!("{} {}", &response[9..12], response.split_once("\r\n\r\n").unwrap().1)
+    let response = send(
+        nodes.address(1),
+        request,
+        &format!("host: localhost\r\ncontent-type: application/json\r\n{headers}"),
+        body,
+    );
+    format!("{} {}", &response[9..12], response.split_once("\r\n\r\n").unwrap().1.trim_end())
 }
 
 fn write(nodes: &Processes, login: &str, key: &str, command: &str) -> String {
-    call(nodes, "POST /api/raft/v1/write", &format!("{login}idempotency-key: {key}\r\n"), command)
+    call(nodes, "POST /raft/v1/write", &format!("{login}idempotency-key: {key}\r\n"), command)
 }
 
 fn query(nodes: &Processes, login: &str, query: &str) -> String {
-    call(nodes, "POST /api/raft/v1/query", login, query)
+    call(nodes, "POST /raft/v1/query", login, query)
 }
 
 #[track_caller]
@@ -64,7 +70,7 @@ fn no_client_bypasses_the_checks_or_names_another_user() {
             assert_has(&query(&nodes, login, SEAT), &["401 ", "unauthenticated"]);
         }
     }
-    assert_has(&call(&nodes, "POST /api/raft/v1/write", ADA, CONFIRM), &["400 ", "Idempotency-Key"]);
+    assert_has(&call(&nodes, "POST /raft/v1/write", ADA, CONFIRM), &["400 ", "Idempotency-Key"]);
     assert_has(&write(&nodes, ADA, "1", CONFIRM), &["422 "]);
     assert_has(&write(&nodes, ADA, "2", &HOLD.replace("A1", "")), &["400 ", "1 to 16 bytes"]);
     assert_eq!(write(&nodes, BOB, "1", CONFIRM), r#"200 {"type":"not_held"}"#);
@@ -72,15 +78,9 @@ fn no_client_bypasses_the_checks_or_names_another_user() {
 
     for (route, field, inner) in [("write", "command", CONFIRM), ("query", "query", SEAT)] {
         let wrapped = format!(r#"{{"user":"ada","{field}":{inner}}}"#);
-        let own = format!("/api/raft/v1/{route}");
         for body in [&wrapped, &inner.replace('{', r#"{"user":"ada","#)] {
             let headers = format!("{BOB}idempotency-key: 2\r\n");
-            assert_has(&call(&nodes, &format!("POST {own}"), &headers, body), &["400 "]);
-        }
-        // On loopback, this caller has every role.
-        for (format, body) in [("json", &wrapped), ("x-ndjson", &format!("{{\"body\":{wrapped}}}\n"))] {
-            let headers = format!("content-type: application/{format}\r\n");
-            assert_has(&call(&nodes, &format!("POST /raft/v1/{route}"), &headers, body), &["error", &own]);
+            assert_has(&call(&nodes, &format!("POST /raft/v1/{route}"), &headers, body), &["400 "]);
         }
     }
     assert_eq!(query(&nodes, ADA, SEAT), r#"200 {"type":"yours","ticket":null}"#);
@@ -99,13 +99,27 @@ fn the_document_describes_requests_without_a_user() {
     assert!(!document.to_lowercase().contains("user"), "{document}");
 }
 
+#[test]
+fn the_feed_shows_each_user_only_their_own_events() {
+    let nodes = start("stderr");
+    for (login, seat) in [(BOB, "B1"), (ADA, "A1")] {
+        write(&nodes, login, "1", &HOLD.replace("A1", seat));
+        write(&nodes, login, "2", &CONFIRM.replace("A1", seat));
+    }
+    assert_has(&call(&nodes, "GET /events?after=0", "", ""), &["401 "]);
+    let mut stream = TcpStream::connect(nodes.address(1)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    write!(stream, "GET /events?after=0 HTTP/1.1\r\nhost: localhost\r\n{ADA}\r\n").unwrap();
+    assert!(!read_until(&mut stream, r#""seat":"A1","user":"ada"}"#).contains("bob"));
+}
+
 /// Accepts the delivery of the first sale, and returns its connection and its key.
 fn accept_sale(receiver: &TcpListener) -> (TcpStream, String) {
     let (mut stream, _) = wait_for(TIMEOUT, "a delivery", || receiver.accept().ok());
     stream.set_nonblocking(false).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let request = read_until(&mut stream, r#"{"type":"sold","ticket":1,"seat":"A1","user":"ada"}"#);
-    assert_has(&request, &["POST /secret?secret ", "content-type: application/json"]);
+    assert_has(&request, &["POST /secret?secret ", "content-type: application/json", "user-agent: "]);
     let key = request.lines().find_map(|line| line.strip_prefix("idempotency-key: ")).unwrap();
     (stream, key.to_owned())
 }
@@ -128,11 +142,12 @@ fn the_webhook_gets_an_event_again_after_a_failure_and_no_error_shows_its_url() 
         assert!(!shown.contains("secret"), "{shown}");
 
         let (mut stream, repeated) = accept_sale(&receiver);
-        assert!(key.starts_with("webhook-") && key == repeated, "{key} {repeated}");
+        assert_eq!(key, repeated);
+        let key = key.strip_prefix("eu-prod:").unwrap();
         let list = || raftctl(&nodes.address(1), &["outbox", "list", "webhook"]).unwrap();
-        assert_has(&list(), &[&key]);
+        assert_has(&list(), &[key]);
         mock::send(&mut stream, "204 No Content", "");
-        wait_for(TIMEOUT, "an empty outbox", || (!list().contains(&key)).then_some(()));
+        wait_for(TIMEOUT, "an empty outbox", || (!list().contains(key)).then_some(()));
     }
 }
 
@@ -140,16 +155,31 @@ fn the_webhook_gets_an_event_again_after_a_failure_and_no_error_shows_its_url() 
 fn an_invalid_setting_is_refused_without_its_secret() {
     for (users, webhook, problem) in [
         ("", "stderr", "api_users is not set"),
-        ("secret", "stderr", "api_users: write item 1"),
-        ("=secret", "stderr", "api_users: write item 1"),
-        ("ada=secret,bob=", "stderr", "api_users: write item 2"),
-        ("ada=secret,bob=secret", "stderr", "api_users: write item 2"),
-        ("ada=secret", "", "webhook is not set"),
-        ("ada=secret", " ", "webhook is not set"),
-        ("ada=secret", "localhost:1/secret", "webhook: write a URL"),
+        ("s3cret", "stderr", "api_users: item 1"),
+        ("=s3cret", "stderr", "api_users: item 1"),
+        ("ada=s3cret,bob=", "stderr", "api_users: item 2"),
+        ("ada=s3cret,bob=s3cret", "stderr", "api_users: item 2"),
+        ("ada=s3cret\n#bob=s3cret2", "stderr", "api_users: item 2"),
+        ("admin=${s3cret}", "stderr", "api_users: item 1"),
+        ("ada=s3cret", "", "webhook is not set"),
+        ("ada=s3cret", " ", "webhook is not set"),
+        ("ada=s3cret", "localhost:1/s3cret", "webhook: write a URL"),
     ] {
         let output = template(&Processes::new(1), users, webhook).arg("--check-config").output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert!(!output.status.success() && text.contains(problem) && !text.contains("secret"), "{text}");
+        assert!(!output.status.success() && text.contains(problem) && !text.contains("s3cret"), "{text}");
+    }
+}
+
+#[test]
+fn the_deployment_needs_a_plain_name_and_each_origin_a_valid_form() {
+    for (flag, problem) in [
+        ("--deployment=", "deployment is not set"),
+        ("--deployment=${STAGE}", "deployment: write"),
+        ("--origins=app.example.com", "is not an origin"),
+    ] {
+        let mut command = template(&Processes::new(1), "ada=a", "stderr");
+        let output = command.env_remove("RAFT_DEPLOYMENT").args([flag, "--check-config"]).output().unwrap();
+        assert_has(&String::from_utf8([output.stdout, output.stderr].concat()).unwrap(), &[problem]);
     }
 }

@@ -11,6 +11,7 @@ pub(crate) mod check;
 pub(crate) mod format;
 mod json_fields;
 pub(crate) mod key;
+pub(crate) mod requests;
 mod route;
 mod session;
 mod shard_write;
@@ -260,8 +261,7 @@ fn invalid(message: impl Into<String>) -> ApiError {
 
 async fn write<S: BatchStateMachine>(shared: Arc<Shared<S>>, call: Call, body: Body) -> Replied {
     let node = shared.select(&call.request)?;
-    let keyed = call.keyed(node.config(), &body)?;
-    let (command, received) = call.command::<S>(body)?;
+    let (keyed, command, received) = call.write::<S>(node.config(), body)?;
     let output = match keyed {
         Some(request) => Box::pin(submit_keyed(&node, request, command)).await?,
         None => output_of(&call.request, write_in(&node, call.session()?, command, received).await?)?,

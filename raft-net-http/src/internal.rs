@@ -5,8 +5,10 @@ pub use crate::{
         check::CommandCheck,
         format::from_json_within,
         key::{KeyHeader, content_hash, fingerprint, submit_keyed, submit_keyed_to_shard},
+        requests::Conversion,
         whole_floats::WholeFloats,
     },
+    auth::logged_in::LoggedIn,
     backups::{
         archive::reader::{Archive, Heads, Start, parse_time},
         init::{Chosen, InitSettings, LastSaved},
@@ -17,6 +19,11 @@ pub use crate::{
     },
     server::{
         Embedded, OtherServer,
-        guard::{body::BodyBytesMax, public::PublicPaths},
+        guard::{
+            body::BodyBytesMax,
+            cors::parse_origin,
+            login::{Anonymous, FindPattern, Identify, LoginGate, NO_SESSIONS},
+            public::PublicPaths,
+        },
     },
 };

@@ -38,6 +38,7 @@ mod file;
 mod next_start;
 mod ports;
 mod process;
+mod secrets;
 mod sources;
 mod spelling;
 mod table;

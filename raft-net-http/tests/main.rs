@@ -11,6 +11,7 @@ mod guard;
 mod parsers;
 mod process;
 mod requests;
+mod secrets;
 mod serde_types;
 mod sessions;
 mod setting_forms;

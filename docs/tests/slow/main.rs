@@ -7,4 +7,5 @@ mod programs;
 #[path = "../session.rs"]
 mod session;
 mod store;
+mod template_clients;
 mod tutorial;

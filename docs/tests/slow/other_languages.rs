@@ -107,6 +107,12 @@ fn page(nodes: &Processes, balancer: &str) -> String {
                 this.addEventListener('position', () => opened++, {{ once: true }});
             }}
         }};
+        TextDecoderStream = class extends TransformStream {{
+            constructor(isNew = true) {{
+                const decode = chunk => (opened += isNew, isNew = false, new TextDecoder().decode(chunk));
+                super({{ transform: (chunk, stream) => stream.enqueue(decode(chunk)) }});
+            }}
+        }};
         follow(urls, '', ticket => seen.push(ticket));
         new EventSource('http://{balancer}/sales').onmessage = message => old.push(JSON.parse(message.data));
         const report = () =>

@@ -13,12 +13,10 @@ use std::{
 };
 
 use raft_service::{
-    ClusterTime, Error, ErrorKind, NamedOutbox, Outbox, Position, Queries, StateMachine, outbox,
+    ClusterTime, Error, ErrorKind, FeedView, NamedOutbox, Outbox, Position, Queries, StateMachine, outbox,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::user::{UserCommand, UserQuery};
 
 /// How many holds one call of `fire` ends. Commands wait for it.
 const EXPIRIES_MAX: usize = 1000;
@@ -81,7 +79,20 @@ pub(crate) enum Answer {
     Sales { tickets: u64 },
 }
 
-/// The body of a request to the webhook.
+/// A command in the log. Clients send only the inner one, so they can't name another user.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct UserCommand {
+    user: String,
+    command: Command,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct UserQuery {
+    user: String,
+    query: Query,
+}
+
+/// The body of a request to the webhook, and a message of the feed.
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub(crate) enum Event {
@@ -89,22 +100,28 @@ pub(crate) enum Event {
 }
 
 /// Runs before a command enters the log. A rule that depends on the state belongs in `apply`.
-pub(crate) fn check_command(_user: &str, command: &Command) -> Result<(), Error> {
-    let problem = match command {
+pub(crate) fn command_of(user: String, command: Command) -> Result<UserCommand, Error> {
+    let problem = match &command {
         Command::Hold { seconds: 3601.., .. } => "a hold lasts at most an hour",
         Command::Hold { seat, .. } | Command::Confirm { seat } if !(1..=16).contains(&seat.len()) => {
             "the name of a seat has 1 to 16 bytes"
         }
-        _ => return Ok(()),
+        _ => return Ok(UserCommand { user, command }),
     };
     Err(Error::new(ErrorKind::Invalid, problem))
 }
 
-pub(crate) fn check_query(user: &str, query: &Query) -> Result<(), Error> {
+pub(crate) fn query_of(user: String, query: Query) -> Result<UserQuery, Error> {
     match query {
         Query::Sales if user != "admin" => Err(Error::new(ErrorKind::Forbidden, "only admin sees the sales")),
-        Query::Sales | Query::Seat { .. } => Ok(()),
+        Query::Sales | Query::Seat { .. } => Ok(UserQuery { user, query }),
     }
+}
+
+/// Returns what a user may see of an event in the feed.
+pub(crate) fn event_for(user: &str, event: Event) -> Option<Event> {
+    let Event::Sold { user: buyer, .. } = &event;
+    (buyer == user).then_some(event)
 }
 
 impl State {
@@ -143,12 +160,12 @@ impl State {
 }
 
 impl StateMachine for State {
-    type Command = UserCommand<Command>;
+    type Command = UserCommand;
     type Output = Output;
     const OUTBOXES: &[NamedOutbox<Self>] = &[outbox!("webhook" => events)];
 
     // The result must be the same on every node, so use `at.time` instead of a clock.
-    fn apply(&mut self, at: Position, UserCommand { user, command }: UserCommand<Command>) -> Output {
+    fn apply(&mut self, at: Position, UserCommand { user, command }: UserCommand) -> Output {
         match command {
             Command::Hold { seat, seconds } => self.hold(at, user, seat, seconds),
             Command::Confirm { seat } => self.confirm(at, user, seat),
@@ -158,6 +175,10 @@ impl StateMachine for State {
     // After this output, a retry with the same idempotency key runs the command again.
     fn is_retryable(output: &Output) -> bool {
         *output == Output::TryLater
+    }
+
+    fn change_feed(&self) -> Option<FeedView<'_>> {
+        Some(self.events.view())
     }
 
     // A restore forgets the latest sales, but their buyers and the webhook have seen those numbers.
@@ -179,10 +200,10 @@ impl StateMachine for State {
 }
 
 impl Queries for State {
-    type Query = UserQuery<Query>;
+    type Query = UserQuery;
     type Answer = Answer;
 
-    fn answer(&self, UserQuery { user, query }: UserQuery<Query>) -> Answer {
+    fn answer(&self, UserQuery { user, query }: UserQuery) -> Answer {
         match query {
             Query::Seat { seat } => match self.seats.get(&seat) {
                 Some(held) if held.user == user => Answer::Yours { ticket: held.ticket },

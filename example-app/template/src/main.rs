@@ -1,16 +1,14 @@
-//! Starts one node.
+//! Starts one node, and serves its HTTP API.
 
 mod login;
 mod machine;
-mod routes;
-mod user;
 mod webhook;
 
 use std::process::ExitCode;
 
-use raft_service::{Defaults, Service, tokio};
+use raft_service::{Caller, Defaults, EventStream, LastEventId, Login, Service, tokio, web};
 
-use crate::{login::Login, machine::State, webhook::Webhook};
+use crate::{machine::State, webhook::Webhook};
 
 /// A request makes many small allocations on several threads, so a fast allocator matters.
 #[global_allocator]
@@ -18,12 +16,24 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let own = [Login::SETTINGS, Webhook::SETTINGS].concat();
-    let (builder, (login, webhook)) = Service::builder(State::default())
-        .defaults(Defaults::V2)
-        .default_setting("http_workers", "auto")
-        .read_settings(&own, |values| (Login::read(values), Webhook::read(values)));
+    let own = [login::SETTINGS, Webhook::SETTINGS].concat();
+    let builder = Service::builder(State::default()).defaults(Defaults::V2);
+    let builder = builder.default_setting("http_workers", "auto");
+    let (builder, (login, webhook)) = builder.read_settings(&own, |it| (login::read(it), Webhook::read(it)));
     let raft = builder.start_or_exit().await;
     raft.deliver_outbox("webhook", move |event| webhook.clone().send(event));
-    routes::serve(raft, login).await
+    serve(raft, login).await
+}
+
+async fn serve(raft: Service<State>, login: Login) -> ExitCode {
+    raft.with_login(login)
+        .with_write_requests(machine::command_of)
+        .with_query_requests(machine::query_of)
+        .with_openapi_for::<machine::Command, machine::Query>()
+        .serve(|app| _ = app.service(web::resource("/events").get(events)))
+        .await
+}
+
+async fn events(raft: Service<State>, user: Caller<String>, after: LastEventId) -> EventStream {
+    EventStream::new(raft.follow(after.number()).await, move |event| machine::event_for(&user, event.value))
 }

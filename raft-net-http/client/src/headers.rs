@@ -1,5 +1,7 @@
 //! The request headers of both clients.
 
+use std::hash::{BuildHasher, RandomState};
+
 use hyper::{
     HeaderMap,
     header::{AUTHORIZATION, HeaderValue},
@@ -12,8 +14,8 @@ use raft_actor::{
 use raft_actor_protocol::{
     internal::batch::ItemHead,
     requests::{
-        CLUSTER_HEADER, CONSISTENCY_HEADER, GROUP_HEADER, LOWEST_AWAITED_HEADER, SEQUENCE_HEADER,
-        SESSION_HEADER, SHARD_HEADER,
+        CLUSTER_HEADER, CONSISTENCY_HEADER, GROUP_HEADER, IDEMPOTENCY_KEY_HEADER, LOWEST_AWAITED_HEADER,
+        SEQUENCE_HEADER, SESSION_HEADER, SHARD_HEADER,
     },
 };
 
@@ -28,6 +30,8 @@ pub(crate) struct Headers {
     pub(crate) sequence: Option<u64>,
     pub(crate) lowest_awaited: Option<u64>,
     pub(crate) consistency: Option<Consistency>,
+    /// From [`new_key`].
+    pub(crate) key: Option<u128>,
 }
 
 impl Headers {
@@ -56,6 +60,7 @@ impl Headers {
             (SEQUENCE_HEADER, self.sequence.map(HeaderValue::from)),
             (LOWEST_AWAITED_HEADER, self.lowest_awaited.map(HeaderValue::from)),
             (CONSISTENCY_HEADER, self.consistency.map(text)),
+            (IDEMPOTENCY_KEY_HEADER, self.key.and_then(|key| format!("{key:032x}").try_into().ok())),
         ];
         map.extend(self.token.map(|token| (AUTHORIZATION, token)));
         for (name, value) in headers {
@@ -75,4 +80,10 @@ pub(crate) fn bearer(token: &str) -> HeaderValue {
     // Debug output must not contain the token.
     value.set_sensitive(true);
     value
+}
+
+/// Returns a random idempotency key. The system seeds `RandomState`, so processes that start together differ.
+pub(crate) fn new_key() -> u128 {
+    let state = RandomState::new();
+    u128::from(state.hash_one(0)) << 64 | u128::from(state.hash_one(1))
 }

@@ -16,6 +16,8 @@ mod headers;
 #[cfg(feature = "http")]
 pub mod http;
 #[cfg(feature = "http")]
+mod interface;
+#[cfg(feature = "http")]
 #[doc(hidden)]
 pub mod internal;
 #[cfg(feature = "http")]
@@ -27,6 +29,8 @@ mod tls_errors;
 
 #[cfg(feature = "http")]
 pub use http::{ClientError, HttpClient};
+#[cfg(feature = "http")]
+pub use interface::{Interface, RoutingKey};
 #[cfg(feature = "http")]
 pub use operator::Operator;
 // Whole modules, so that an item appears here whichever crate has enabled its feature.

@@ -2,6 +2,7 @@
 
 pub(crate) mod backup;
 mod health;
+mod login;
 mod outboxes;
 mod recovery;
 
@@ -263,6 +264,11 @@ impl Operator {
         let OpenedSession { session, cluster_id, .. } = opened?;
         http.headers =
             Headers { cluster: Some(cluster_id), session: Some(session), sequence: Some(1), ..http.headers };
+        self.write_once(|| http.write(WRITE_PATH, command))
+    }
+
+    /// Repeats a write that a session or a key protects.
+    fn write_once(&self, send: impl Fn() -> Result<Value, ClientError>) -> Result<Value, ClientError> {
         let mut unknown = None;
         let can_repeat = |error: &ClientError| match error {
             ClientError::Unknown { node, message } => {
@@ -273,7 +279,7 @@ impl Operator {
             error => matches!(error, ClientError::Unavailable { .. }),
         };
         // If an earlier attempt may have been applied, the failure of the last one proves nothing.
-        match (self.repeat_while(can_repeat, || http.write(WRITE_PATH, command)), unknown) {
+        match (self.repeat_while(can_repeat, send), unknown) {
             (Err(ClientError::Refused { node, message }), Some(_)) => {
                 Err(ClientError::Unknown { node, message: format!("a retry was refused: {message}") })
             }

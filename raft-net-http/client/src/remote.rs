@@ -11,10 +11,12 @@ mod batch;
 mod batcher;
 mod connection;
 mod leader;
+mod login;
 mod support;
 
 use std::{
     error::Error,
+    fmt::Display,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
@@ -40,7 +42,7 @@ use raft_actor::{
     BatchStateMachine, Client, ClientConfig, Encoding, Producer, ShardClient, Sharded, TokioRuntime,
     client::Connection,
     error::{ClientError, ReadError, SessionError, WriteError},
-    runtime::{SharedRuntime, sleep, timeout},
+    runtime::SharedRuntime,
     sessions::SessionOutput,
     state_machine::StateMachineError,
     types::{ClusterId, GroupId, ShardId},
@@ -52,6 +54,7 @@ use raft_actor_protocol::{
     internal::{ClientCertificates, at},
 };
 use serde::{Serialize, de::DeserializeOwned};
+use tokio::time::{sleep, timeout};
 
 use self::{
     avoidance::{Avoidance, Cause},
@@ -59,6 +62,7 @@ use self::{
     batcher::Batcher,
     connection::RemoteConnection,
     leader::LeaderSearch,
+    login::{Login, TokenSource},
 };
 use crate::{
     Outcome,
@@ -95,7 +99,17 @@ pub async fn connect<S: BatchStateMachine>(
 where
     S::Command: Clone,
 {
-    let (runtime, connections, config) = options.into().connections(addresses);
+    let (runtime, nodes, mut config) = options.into().nodes(addresses);
+    login::check(&nodes, &mut config).await.map_err(|error| match error {
+        ReadError::Rejected { reason } => ClientError::Refused(WriteError::Rejected { reason }),
+        ReadError::Unreachable { reason } => {
+            ClientError::DeadlineExceeded { last: WriteError::Unreachable { reason } }
+        }
+        error => {
+            ClientError::DeadlineExceeded { last: WriteError::Unreachable { reason: error.to_string() } }
+        }
+    })?;
+    let connections = connections(nodes);
     Client::open_with(runtime, connections, config).await
 }
 
@@ -104,7 +118,7 @@ where
 ///
 /// # Errors
 ///
-/// The same as [`connect`].
+/// The same as [`connect`]. [`ClientError::Refused`] with [a login](ConnectOptions::with_login).
 pub async fn connect_named<S: BatchStateMachine>(
     addresses: impl IntoIterator<Item = impl AsRef<str>>,
     name: impl Into<String>,
@@ -113,8 +127,13 @@ pub async fn connect_named<S: BatchStateMachine>(
 where
     S::Command: Clone,
 {
-    let (runtime, connections, config) = options.into().connections(addresses);
-    Client::open_named_with(runtime, connections, name, config).await
+    let options = options.into();
+    if options.login.is_some() {
+        let reason = "a caller with a login gets no named session; use `connect`".to_owned();
+        return Err(ClientError::Refused(WriteError::Rejected { reason }));
+    }
+    let (runtime, nodes, config) = options.nodes(addresses);
+    Client::open_named_with(runtime, connections(nodes), name, config).await
 }
 
 /// Does the same as [`connect`] for a sharded application, whose nodes mount `raft_net_http::ShardApi`.
@@ -130,7 +149,8 @@ pub async fn connect_sharded<S: Sharded>(
     addresses: impl IntoIterator<Item = impl AsRef<str>>,
     options: impl Into<ConnectOptions>,
 ) -> Result<ShardClient<S>, ReadError> {
-    let (runtime, nodes, config) = options.into().nodes(addresses);
+    let (runtime, nodes, mut config) = options.into().nodes(addresses);
+    login::check(&nodes, &mut config).await?;
     let search = LeaderSearch::new(nodes);
     let nodes = &search.nodes;
     // Shards start with different nodes, which spreads the forwarding.
@@ -138,28 +158,41 @@ pub async fn connect_sharded<S: Sharded>(
         let in_turn = (0..nodes.len()).cycle().skip(shard.0 as usize % nodes.len()).take(nodes.len());
         in_turn.map(|node| Arc::new(RemoteConnection::new(&search, node, Some(shard))) as _).collect()
     };
+    let shards = first_response(nodes, &config, |node| {
+        node.read(SHARD_COUNT_PATH, node.headers(), Body::new(Encoding::Postcard, &()))
+    });
+    let shards = shards.await?;
+    Ok(ShardClient::new(runtime, shards, connect, config))
+}
+
+/// Sends a read to one node after the other, until one responds or the deadline passes.
+async fn first_response<'a, T, F: Future<Output = Result<T, ReadError>>>(
+    nodes: &'a [RemoteNode],
+    config: &ClientConfig,
+    read: impl Fn(&'a RemoteNode) -> F,
+) -> Result<T, ReadError> {
     let mut last = ReadError::Unreachable { reason: "the list of addresses is empty".to_owned() };
     let start = Instant::now();
     for node in nodes.iter().cycle() {
-        let count = timeout(
-            &runtime,
-            config.attempt_timeout,
-            node.read(SHARD_COUNT_PATH, node.headers(), Body::new(Encoding::Postcard, &())),
-        );
-        let count = count.await.unwrap_or_else(|| {
-            node.avoidance.begin(Cause::Silent);
-            Err(ReadError::TimedOut)
-        });
-        last = match count {
-            Ok(shards) => return Ok(ShardClient::new(runtime, shards, connect, config)),
-            Err(error) => error,
+        last = match timeout(config.attempt_timeout, read(node)).await {
+            Ok(Ok(response)) => return Ok(response),
+            Ok(Err(error)) => error,
+            Err(_) => {
+                node.avoidance.begin(Cause::Silent);
+                ReadError::TimedOut
+            }
         };
         if matches!(last, ReadError::Rejected { .. }) || start.elapsed() >= config.deadline {
             break;
         }
-        sleep(&runtime, start.elapsed().min(config.backoff_max).max(config.backoff_min)).await;
+        sleep(start.elapsed().min(config.backoff_max).max(config.backoff_min)).await;
     }
     Err(last)
+}
+
+fn connections<S: BatchStateMachine>(nodes: Vec<RemoteNode>) -> Vec<Arc<dyn Connection<S>>> {
+    let search = LeaderSearch::new(nodes);
+    (0..search.nodes.len()).map(|node| Arc::new(RemoteConnection::new(&search, node, None)) as _).collect()
 }
 
 /// How [`connect`] reaches the nodes, and proves to them who the client is.
@@ -183,6 +216,7 @@ pub struct ConnectOptions {
     #[cfg(feature = "tls")]
     tls: Option<rustls::ClientConfig>,
     headers: Headers,
+    login: Option<TokenSource>,
 }
 
 impl From<ClientConfig> for ConnectOptions {
@@ -215,20 +249,31 @@ impl ConnectOptions {
         self
     }
 
+    /// Identifies the client to the login of a service, instead of [`ConnectOptions::with_token`]. The client
+    /// calls `token` before each request, also for a retry, and sends the result as a bearer token. So cache
+    /// the token there, and refresh it before it expires. All tokens must belong to the same caller.
+    ///
+    /// Each write gets an idempotency key instead of a session, and keeps it in every retry. A call retries
+    /// for at most half the lifetime of a key. If it ends with an unknown outcome, its command can still be
+    /// applied after later ones.
+    ///
+    /// If the requests of the service differ from its commands, connect to an [`Interface`](crate::Interface).
+    pub fn with_login<F, E>(mut self, token: impl Fn() -> F + Send + Sync + 'static) -> ConnectOptions
+    where
+        F: Future<Output = Result<String, E>> + Send + 'static,
+        E: Display,
+    {
+        self.login = Some(TokenSource::new(Arc::new(move || {
+            let token = token();
+            Box::pin(async { token.await.map_err(|error| error.to_string()) })
+        })));
+        self
+    }
+
     /// Sends all requests to this Raft group. A program with several groups needs this.
     pub fn with_group(mut self, group: GroupId) -> ConnectOptions {
         self.headers.group = Some(group);
         self
-    }
-
-    fn connections<S: BatchStateMachine>(
-        self,
-        addresses: impl IntoIterator<Item = impl AsRef<str>>,
-    ) -> (SharedRuntime, Vec<Arc<dyn Connection<S>>>, ClientConfig) {
-        let (runtime, nodes, config) = self.nodes(addresses);
-        let search = LeaderSearch::new(nodes);
-        let connect = |node| Arc::new(RemoteConnection::new(&search, node, None)) as _;
-        (runtime, (0..search.nodes.len()).map(connect).collect(), config)
     }
 
     fn nodes(
@@ -254,6 +299,7 @@ impl ConnectOptions {
         let shared = Arc::new(Shared {
             http,
             headers: self.headers,
+            login: self.login.map(Login::new),
             cluster: OnceLock::new(),
             forwarded_to: AtomicU64::new(0),
         });
@@ -288,6 +334,7 @@ impl Http {
 struct Shared {
     http: Http,
     headers: Headers,
+    login: Option<Login>,
     /// The first cluster that has named itself. All later requests must reach it.
     cluster: OnceLock<ClusterId>,
     /// The leader that a follower has named, or 0 once the [`LeaderSearch`] knows of it.
@@ -396,7 +443,8 @@ impl RemoteNode {
             let message = format!("cannot encode the request: {error}");
             Failure::Answer(ApiError::new(ErrorKind::Invalid, message))
         })?;
-        let batcher = self.batcher(path);
+        // The items of a batch have no keys.
+        let batcher = self.batcher(path).filter(|_| headers.key.is_none());
         let _in_flight = batcher.map(|batcher| batcher.count_call());
         let queued = match batcher {
             Some(batcher) => batcher.enqueue(self, encoding, headers.of_item(), body),
@@ -446,9 +494,12 @@ impl RemoteNode {
         &self,
         request: Builder,
         path: &str,
-        headers: Headers,
+        mut headers: Headers,
         body: Bytes,
     ) -> Result<Response<Incoming>, Failure> {
+        if let Some(login) = &self.shared.login {
+            headers.token = Some(login.token().await?);
+        }
         let not_sent = |reason: String| Failure::NotSent(format!("{}: {reason}", self.address));
         let http = &self.shared.http;
         let url = url(&self.address, !matches!(http, Http::Plain(_)), path).map_err(not_sent)?;
@@ -475,7 +526,11 @@ impl RemoteNode {
         headers: Headers,
         body: Body,
     ) -> Result<T, ReadError> {
-        self.send(path, headers, body).await.map_err(|failure| match failure {
+        self.send(path, headers, body).await.map_err(|failure| self.read_error(failure))
+    }
+
+    fn read_error(&self, failure: Failure) -> ReadError {
+        match failure {
             Failure::NotSent(reason) => ReadError::Unreachable { reason },
             Failure::NoNode(status) if !status.is_server_error() => {
                 ReadError::Rejected { reason: self.unreadable(status) }
@@ -488,7 +543,7 @@ impl RemoteNode {
                 ErrorKind::Unknown => ReadError::TimedOut,
                 _ => ReadError::Rejected { reason: message },
             },
-        })
+        }
     }
 
     /// Decides what an error proves.
@@ -527,6 +582,9 @@ impl RemoteNode {
 
     /// Opens a session.
     async fn open<O>(&self, request: OpenSession) -> Result<SessionOutput<O>, WriteError> {
+        if let Some(login) = &self.shared.login {
+            return Ok(SessionOutput::Opened(login.open_session()));
+        }
         let body: Body = Body::new(Encoding::Postcard, &request);
         match self.send::<OpenedSession>(SESSION_PATH, self.headers(), body).await {
             Ok(OpenedSession { session, is_resumed, cluster_id }) => {

@@ -2,7 +2,10 @@
 
 #[cfg(feature = "certificates")]
 pub use crate::certificates::files::ClientCertificates;
-pub use crate::parse::text::decode_text;
+pub use crate::{
+    login::{LOGIN_PATH, LoginAccepted, OPENAPI_PATH},
+    parse::text::decode_text,
+};
 
 pub mod batch {
     pub use crate::batch::*;

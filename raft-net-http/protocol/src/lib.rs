@@ -21,6 +21,7 @@ pub mod events;
 pub mod groups;
 #[doc(hidden)]
 pub mod internal;
+mod login;
 mod outboxes;
 mod outcome;
 mod parse;

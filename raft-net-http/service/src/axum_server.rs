@@ -10,10 +10,17 @@ mod pipe;
 use std::{process::ExitCode, sync::Arc};
 
 use actix_web::web;
-use axum::{Extension, Router, extract::DefaultBodyLimit};
+use axum::{
+    Extension, Router,
+    body::Body,
+    extract::{DefaultBodyLimit, MatchedPath, Request},
+    middleware::{Next, from_fn},
+};
+use futures_util::FutureExt;
 use raft_actor::{BatchStateMachine, Sharded};
-use raft_net_http::internal::BodyBytesMax;
+use raft_net_http::internal::{BodyBytesMax, FindPattern};
 use tokio::runtime::Handle;
+use tower_service::Service as _;
 
 use crate::{server_parts::Routes, service::Service, sharded::ShardedService};
 
@@ -28,16 +35,16 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// The server speaks HTTP/1.1, without upgrades or trailers. So server-sent events work, but WebSockets
     /// and gRPC don't.
     pub async fn serve_axum(self, router: Router) -> ExitCode {
-        let routes = fallback(router, self.settings().body_bytes_max);
-        self.server.clone().serve(routes).await
+        let patterns = patterns_of(&router);
+        self.server.clone().serve(fallback(router, self.settings().body_bytes_max), Some(patterns)).await
     }
 }
 
 impl<S: 'static, M: Sharded> ShardedService<S, M> {
     /// Does the same as [`ShardedService::serve`] with an axum router. See [`Service::serve_axum`].
     pub async fn serve_axum(self, router: Router) -> ExitCode {
-        let routes = fallback(router, self.settings().body_bytes_max);
-        self.server.clone().serve(routes).await
+        let patterns = patterns_of(&router);
+        self.server.clone().serve(fallback(router, self.settings().body_bytes_max), Some(patterns)).await
     }
 }
 
@@ -50,5 +57,17 @@ fn fallback(router: Router, body_bytes_max: usize) -> Routes {
     let forward = move |request, payload| bridge::forward(router.clone(), runtime.clone(), request, payload);
     Arc::new(move |app| {
         app.default_service(web::to(forward.clone()));
+    })
+}
+
+/// Finds a pattern with a copy of the router whose outermost layer responds at once. So no handler and no
+/// middleware runs.
+fn patterns_of(router: &Router) -> FindPattern {
+    let respond = async |pattern: Option<MatchedPath>, _: Request, _: Next| (pattern.map(Extension), ());
+    let router: Router = router.clone().layer(from_fn(respond)).with_state(());
+    Arc::new(move |request| {
+        let probe = Request::builder().method(request.method().as_str()).uri(request.path());
+        let Ok(response) = router.clone().call(probe.body(Body::empty()).ok()?).now_or_never()?;
+        Some(response.extensions().get::<MatchedPath>()?.as_str().to_owned())
     })
 }

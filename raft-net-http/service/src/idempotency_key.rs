@@ -7,10 +7,7 @@ use std::{
 
 use actix_web::{FromRequest, HttpMessage, HttpRequest, dev::Payload};
 use raft_actor::{BatchStateMachine, internal::KeyedRequest};
-use raft_actor_client::{
-    ApiError,
-    error::{Done, ErrorKind},
-};
+use raft_actor_client::error::Done;
 use raft_net_http::{
     Endpoint,
     api::Failure,
@@ -45,9 +42,7 @@ impl IdempotencyKey {
         body: BodyHash,
         writes: Arc<FirstWrites>,
     ) -> Result<IdempotencyKey, Error> {
-        let missing =
-            "the request needs the header Idempotency-Key; send a new UUID, and repeat it in a retry";
-        let header = header.ok_or_else(|| ApiError::new(ErrorKind::Invalid, missing))?;
+        let header = header.ok_or_else(KeyHeader::missing)?;
         Ok(IdempotencyKey { header, route: fingerprint(&route)? as u32, body, content: None, writes })
     }
 

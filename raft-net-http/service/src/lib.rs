@@ -4,6 +4,7 @@
 #[cfg(feature = "axum")]
 mod axum_server;
 mod builder;
+mod callers;
 mod client;
 mod conversion;
 mod defaults;
@@ -16,6 +17,7 @@ mod idempotency_key;
 mod initial_state;
 mod leading;
 mod logging;
+mod login;
 mod malformed_header;
 mod offline;
 #[cfg(feature = "openapi")]
@@ -47,7 +49,7 @@ pub use {
     },
     raft_actor_admin::{self, prometheus_client},
     raft_actor_client::{
-        self, ConnectOptions,
+        self, ConnectOptions, Interface, RoutingKey,
         error::{Done, ErrorKind},
     },
     raft_net_http::{
@@ -66,6 +68,7 @@ pub use self::{
     event_stream::{EventStream, LastEventId},
     idempotency_key::IdempotencyKey,
     leading::Leading,
+    login::{Caller, Identity, Login, RequestHeaders},
     service::{CustomService, Service},
     session::Session,
     sharded::{CustomShardedService, ShardedService},

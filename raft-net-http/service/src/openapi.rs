@@ -4,18 +4,20 @@ mod document;
 mod rewrites;
 mod schemas;
 
-use std::sync::Arc;
+use std::{any::TypeId, sync::Arc};
 
 use actix_web::{HttpResponse, web};
 use raft_actor::{BatchStateMachine, Encoding, Queries, Sharded};
-use raft_actor_client::requests::JSON;
+use raft_actor_client::{internal::OPENAPI_PATH, requests::JSON};
 use raft_net_http::internal::WholeFloats;
 use schemars::JsonSchema;
 
 use self::schemas::{Describe, Schemas};
-use crate::{server_parts::ServerParts, service::Service, sharded::ShardedService};
-
-const PATH: &str = "/raft/v1/openapi.json";
+use crate::{
+    server_parts::{Description, ServerParts},
+    service::Service,
+    sharded::ShardedService,
+};
 
 impl<S: 'static, M: BatchStateMachine<Command: JsonSchema, Output: JsonSchema>> Service<S, M> {
     /// Does the same as [`Service::with_queries`], and serves an OpenAPI 3.1 document at
@@ -23,18 +25,17 @@ impl<S: 'static, M: BatchStateMachine<Command: JsonSchema, Output: JsonSchema>> 
     /// errors, and the header `Idempotency-Key` if the node uses it. It omits your own routes. Needs the
     /// feature `openapi`, and has no effect together with [`Service::with_client_api`].
     #[must_use = "only the returned handle serves the document"]
-    pub fn with_openapi(mut self) -> Service<S, M>
+    pub fn with_openapi(self) -> Service<S, M>
     where
         M: Queries<Query: JsonSchema, Answer: JsonSchema>,
     {
-        describe(&mut self.server, M::ENCODING, writes::<M>(), Some(queries::<M>()));
-        self.with_queries()
+        self.with_openapi_for::<M::Command, M::Query>()
     }
 
     /// Does the same as [`Service::with_openapi`] for a state without queries.
     #[must_use = "only the returned handle serves the document"]
     pub fn with_openapi_for_writes(mut self) -> Service<S, M> {
-        describe(&mut self.server, M::ENCODING, writes::<M>(), None);
+        describe(&mut self.server, M::ENCODING, vec![operation::<M::Command, M::Output>()]);
         self
     }
 }
@@ -45,36 +46,59 @@ where
 {
     /// Does the same as [`Service::with_openapi`].
     #[must_use = "only the returned handle serves the document"]
-    pub fn with_openapi(mut self) -> ShardedService<S, M> {
-        describe(&mut self.server, M::ENCODING, writes::<M>(), Some(queries::<M>()));
+    pub fn with_openapi(self) -> ShardedService<S, M> {
+        self.with_openapi_for::<M::Command, M::Query>()
+    }
+}
+
+impl<S: 'static, M: Queries<Output: JsonSchema, Answer: JsonSchema>> Service<S, M> {
+    /// Does the same as [`Service::with_openapi`] for the requests of callers with a login: `W` is that of
+    /// [`Service::with_write_requests`], and `Q` that of [`Service::with_query_requests`]. With other types,
+    /// the service does not start.
+    #[must_use = "only the returned handle serves the document"]
+    pub fn with_openapi_for<W: JsonSchema + 'static, Q: JsonSchema + 'static>(mut self) -> Service<S, M> {
+        describe(
+            &mut self.server,
+            M::ENCODING,
+            vec![operation::<W, M::Output>(), operation::<Q, M::Answer>()],
+        );
         self.with_queries()
     }
 }
 
-fn writes<M: BatchStateMachine<Command: JsonSchema, Output: JsonSchema>>() -> [Describe; 2] {
-    [schemas::of::<M::Command>, schemas::of::<M::Output>]
+impl<S: 'static, M: Sharded<Output: JsonSchema, Answer: JsonSchema>> ShardedService<S, M> {
+    /// Does the same as [`Service::with_openapi_for`].
+    #[must_use = "only the returned handle serves the document"]
+    pub fn with_openapi_for<W: JsonSchema + 'static, Q: JsonSchema + 'static>(
+        mut self,
+    ) -> ShardedService<S, M> {
+        describe(
+            &mut self.server,
+            M::ENCODING,
+            vec![operation::<W, M::Output>(), operation::<Q, M::Answer>()],
+        );
+        self.with_queries()
+    }
 }
 
-fn queries<M: Queries<Query: JsonSchema, Answer: JsonSchema>>() -> [Describe; 2] {
-    [schemas::of::<M::Query>, schemas::of::<M::Answer>]
+/// The type of a request, and the schemas of the request and its response.
+type Operation = (TypeId, [Describe; 2]);
+
+fn operation<R: JsonSchema + 'static, O: JsonSchema>() -> Operation {
+    (TypeId::of::<R>(), [schemas::of::<R>, schemas::of::<O>])
 }
 
-/// `writes` and `queries` describe the request and the response.
-fn describe(
-    server: &mut Arc<ServerParts>,
-    encoding: Encoding,
-    writes: [Describe; 2],
-    queries: Option<[Describe; 2]>,
-) {
-    let operations = Vec::from_iter([writes].into_iter().chain(queries));
+/// `operations` has the write, and then the query, if there is one.
+fn describe(server: &mut Arc<ServerParts>, encoding: Encoding, operations: Vec<Operation>) {
+    let (requests, operations): (Vec<TypeId>, Vec<[Describe; 2]>) = operations.into_iter().unzip();
     // With postcard, the routes ignore unknown fields.
     let schemas = Schemas::new(&operations, encoding != Encoding::Postcard);
-    let body = web::Bytes::from(format!("{:#}\n", document::of(server, schemas)));
-    let guard = server.settings.admin_guard();
-    ServerParts::make_mut(server).description = Some(Arc::new(move |app| {
-        let body = body.clone();
+    // The document depends on the login, which the program can add later.
+    let mount = move |server: &ServerParts, app: &mut web::ServiceConfig| {
+        let body = web::Bytes::from(format!("{:#}\n", document::of(server, schemas.clone())));
         let send = move || std::future::ready(HttpResponse::Ok().content_type(JSON).body(body.clone()));
-        app.app_data(WholeFloats)
-            .service(web::resource(PATH).get(send.clone()).head(send).wrap(guard.clone()));
-    }));
+        let resource = web::resource(OPENAPI_PATH).get(send.clone()).head(send);
+        app.app_data(WholeFloats).service(resource.wrap(server.settings.admin_guard()));
+    };
+    ServerParts::make_mut(server).description = Some(Description { requests, mount: Arc::new(mount) });
 }

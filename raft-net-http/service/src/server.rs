@@ -8,18 +8,66 @@ use std::{
 };
 
 use actix_web::{FromRequest, HttpRequest, dev::Payload, error::ErrorInternalServerError, web};
-use raft_actor::{BatchStateMachine, Sharded};
+use raft_actor::{BatchStateMachine, Queries, Sharded};
 use raft_actor_admin::Admin;
 use raft_net_http::{ShardApi, internal::Embedded};
+use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     error::Error,
+    login::{Identity, Login},
     server_parts::{Routes, ServerParts},
     service::Service,
     sharded::ShardedService,
 };
 
 impl<S: 'static, M: BatchStateMachine> Service<S, M> {
+    /// Runs `login` before every route for clients: those that you pass to `serve` or `serve_axum`, and
+    /// `/raft/v1/write` and `/raft/v1/query`. It replaces the role `client` there, so a caller needs no
+    /// certificate, and no certificate passes by it. Handlers get its result as [`Caller`](crate::Caller).
+    ///
+    /// Nodes and operators keep their certificates and roles, also on a route of yours that declares a role.
+    /// Callers get no sessions. Only [`Service::with_write_requests`] and [`Service::with_query_requests`]
+    /// open the framework's routes for them.
+    ///
+    /// The service does not start if it also has [public routes](Service::with_public_routes) or
+    /// [its own client API](Service::with_client_api), or runs in [your server](Service::serve_mounted).
+    #[must_use = "only the returned handle has the login"]
+    pub fn with_login(mut self, login: Login) -> Service<S, M> {
+        ServerParts::restrict(&mut self.server).callers.login = Some(login);
+        self
+    }
+
+    /// Opens `/raft/v1/write` for the callers of the [login](Service::with_login). The body is an `R`.
+    /// `command_of` checks it, and returns the command, in which it can record the caller. After an error,
+    /// nothing reaches the log.
+    ///
+    /// Each write needs an idempotency key, which the id of its caller owns. So batches of writes are refused.
+    /// `command_of` runs on a thread of the server, so it must not block. A rule that depends on the state
+    /// belongs in `apply`.
+    #[must_use = "only the returned handle serves these requests"]
+    pub fn with_write_requests<C: Identity, R: Serialize + DeserializeOwned + 'static>(
+        mut self,
+        command_of: impl Fn(C, R) -> Result<M::Command, Error> + Send + Sync + 'static,
+    ) -> Service<S, M> {
+        ServerParts::restrict(&mut self.server).callers.convert_writes::<M, C, R>(command_of);
+        self
+    }
+
+    /// Does the same as [`Service::with_write_requests`] for `/raft/v1/query`. `query_of` sees each item of
+    /// a batch.
+    #[must_use = "only the returned handle serves these requests"]
+    pub fn with_query_requests<C: Identity, R: Serialize + DeserializeOwned + 'static>(
+        mut self,
+        query_of: impl Fn(C, R) -> Result<M::Query, Error> + Send + Sync + 'static,
+    ) -> Service<S, M>
+    where
+        M: Queries,
+    {
+        ServerParts::restrict(&mut self.server).callers.convert_queries::<M, C, R>(query_of);
+        self.with_queries()
+    }
+
     /// Opens `/raft/v1/write`, `/raft/v1/session` and `/raft/v1/query`, which the
     /// [recommended defaults](crate::Defaults::V2) close. Every caller with the role `client` can then submit
     /// any command, past your handlers. [`Service::with_command_check`] opens them with a check.
@@ -61,7 +109,7 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
 
     /// Declares that your routes at `prefix` and below it check their own callers, so that they can be a
     /// public API. `"/"` covers all routes that you pass to `serve` or `serve_axum`. Call this once for each
-    /// prefix.
+    /// prefix. Prefer [`Service::with_login`], which no handler can forget.
     ///
     /// For these paths, the node accepts every `Host` and `Origin`, needs no certificate or token, and leaves
     /// the header `Authorization` to you. So login, CORS and CSRF protection are your job, also in a wildcard
@@ -91,15 +139,44 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// Returns the exit code for the process after SIGINT or SIGTERM, or when the node stops.
     /// [`run()`](raft_net_http::run()) describes the shutdown.
     ///
-    /// With TLS or tokens, your routes need the role `client`, unless they are
-    /// [public](Service::with_public_routes). They never receive requests for `/metrics`, `/livez`, `/readyz`
-    /// or paths under `/raft/`. If a handler panics, its client gets status 504 with `"done":"maybe"`.
+    /// With TLS or tokens, your routes need the role `client`, unless they are behind a
+    /// [login](Service::with_login) or [public](Service::with_public_routes). They never receive requests
+    /// for `/metrics`, `/livez`, `/readyz` or paths under `/raft/`. If a handler panics, its client gets
+    /// status 504 with `"done":"maybe"`.
     pub async fn serve(self, routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static) -> ExitCode {
-        self.server.clone().serve(with_handle(self, routes)).await
+        self.server.clone().serve(with_handle(self, routes), None).await
     }
 }
 
 impl<S: 'static, M: Sharded> ShardedService<S, M> {
+    /// Does the same as [`Service::with_login`].
+    #[must_use = "only the returned handle has the login"]
+    pub fn with_login(mut self, login: Login) -> ShardedService<S, M> {
+        ServerParts::restrict(&mut self.server).callers.login = Some(login);
+        self
+    }
+
+    /// Does the same as [`Service::with_write_requests`]. The command must have the same routing key in each
+    /// retry. For [`connect_sharded`](crate::connect_sharded), that key must be a part of the request.
+    #[must_use = "only the returned handle serves these requests"]
+    pub fn with_write_requests<C: Identity, R: Serialize + DeserializeOwned + 'static>(
+        mut self,
+        command_of: impl Fn(C, R) -> Result<M::Command, Error> + Send + Sync + 'static,
+    ) -> ShardedService<S, M> {
+        ServerParts::restrict(&mut self.server).callers.convert_writes::<M, C, R>(command_of);
+        self
+    }
+
+    /// Does the same as [`Service::with_query_requests`].
+    #[must_use = "only the returned handle serves these requests"]
+    pub fn with_query_requests<C: Identity, R: Serialize + DeserializeOwned + 'static>(
+        mut self,
+        query_of: impl Fn(C, R) -> Result<M::Query, Error> + Send + Sync + 'static,
+    ) -> ShardedService<S, M> {
+        ServerParts::restrict(&mut self.server).callers.convert_queries::<M, C, R>(query_of);
+        self
+    }
+
     /// Does the same as [`Service::with_client_routes`].
     #[must_use = "only the returned handle serves these routes"]
     pub fn with_client_routes(mut self) -> ShardedService<S, M> {
@@ -157,7 +234,7 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
 
     /// Does the same as [`Service::serve`], and also serves the routes of `raftctl shard`.
     pub async fn serve(self, routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static) -> ExitCode {
-        self.server.clone().serve(with_handle(self, routes)).await
+        self.server.clone().serve(with_handle(self, routes), None).await
     }
 }
 

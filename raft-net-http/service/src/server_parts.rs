@@ -4,6 +4,7 @@
 //! server again.
 
 use std::{
+    any::TypeId,
     collections::BTreeSet,
     process::ExitCode,
     sync::{
@@ -28,12 +29,25 @@ use raft_actor_client::{
 use raft_net_http::{
     Endpoint, Settings,
     api::Failure,
-    internal::{CommandCheck, Embedded, OtherServer, PublicPaths},
+    cannot_start,
+    internal::{CommandCheck, Embedded, FindPattern, OtherServer, PublicPaths},
     run,
     run::Served,
 };
 
+use crate::callers::Callers;
+
 pub(crate) type Routes = Arc<dyn Fn(&mut web::ServiceConfig) + Send + Sync>;
+
+/// The route that describes the client API.
+#[derive(Clone)]
+pub(crate) struct Description {
+    /// The types of the requests to write, and to query.
+    pub(crate) requests: Vec<TypeId>,
+    pub(crate) mount: Arc<Mount>,
+}
+
+type Mount = dyn Fn(&ServerParts, &mut web::ServiceConfig) + Send + Sync;
 
 #[derive(Clone)]
 pub(crate) enum Nodes {
@@ -87,8 +101,8 @@ pub(crate) struct ServerParts {
     pub(crate) api: Routes,
     /// The application's replacement for `api`.
     pub(crate) own_api: Option<Routes>,
-    /// The route that describes `api`.
-    pub(crate) description: Option<Routes>,
+    pub(crate) description: Option<Description>,
+    pub(crate) callers: Callers,
     pub(crate) command_check: CommandCheck,
     /// The paths of `api` that the program has not opened. A check of commands opens all of them.
     pub(crate) closed: &'static [&'static str],
@@ -120,6 +134,7 @@ impl ServerParts {
             api,
             own_api,
             description,
+            callers: Callers::default(),
             command_check,
             admin,
             public,
@@ -158,16 +173,28 @@ impl ServerParts {
     }
 
     /// Serves the routes of the framework, and then those of the application.
-    pub(crate) fn serve(self: Arc<Self>, routes: Routes) -> BoxFuture<'static, ExitCode> {
-        let parts = self.clone();
-        let all_routes = move |app: &mut web::ServiceConfig| parts.mount(app, &*routes);
-        Box::pin(async move { run(&self.nodes, &self.endpoint, &self.settings, all_routes).await })
+    pub(crate) fn serve(
+        self: Arc<Self>,
+        routes: Routes,
+        patterns: Option<FindPattern>,
+    ) -> BoxFuture<'static, ExitCode> {
+        let all_routes = self.clone().with_framework(routes, patterns);
+        Box::pin(async move {
+            match self.conflict(false) {
+                Some(conflict) => self.refuse(conflict).await,
+                None => run(&self.nodes, &self.endpoint, &self.settings, move |app| all_routes(app)).await,
+            }
+        })
     }
 
     /// Serves the routes of the framework on the address of the node, and also runs `other`.
     pub(crate) fn serve_beside(self: Arc<Self>, other: OtherServer) -> BoxFuture<'static, ExitCode> {
         let parts = self.clone();
-        self.serve_with(Some(Arc::new(move |app| parts.mount_framework(app))), other)
+        let routes: Routes = match self.callers.login {
+            Some(_) => parts.with_framework(Arc::new(|_| {}), None),
+            None => Arc::new(move |app| parts.mount_framework(app)),
+        };
+        self.serve_with(Some(routes), other)
     }
 
     /// Without `routes`, `other` has those of [`ServerParts::embed`].
@@ -176,7 +203,33 @@ impl ServerParts {
         routes: Option<Routes>,
         other: OtherServer,
     ) -> BoxFuture<'static, ExitCode> {
-        Box::pin(async move { self.embedded.run(&self.nodes, &self.endpoint, routes, other).await })
+        Box::pin(async move {
+            match self.conflict(routes.is_none()) {
+                Some(conflict) => self.refuse(conflict).await,
+                None => self.embedded.run(&self.nodes, &self.endpoint, routes, other).await,
+            }
+        })
+    }
+
+    /// Returns why the program must not serve. With a login, no route for clients may escape it.
+    fn conflict(&self, is_mounted: bool) -> Option<String> {
+        let escapes = [
+            (
+                !self.public.is_empty(),
+                "`with_public_routes`; list each open route with `Login::with_anonymous`",
+            ),
+            (self.own_api.is_some(), "`with_client_api`; pass those routes to `serve`"),
+            (is_mounted, "`serve_mounted`; pass your routes to `serve`"),
+        ];
+        match escapes.into_iter().find(|(is_used, _)| *is_used && self.callers.login.is_some()) {
+            Some((_, call)) => Some(format!("a login can't guard the routes of {call}")),
+            None => self.callers.mismatch(self.description.as_ref().map_or(&[], |it| &it.requests)),
+        }
+    }
+
+    async fn refuse(&self, conflict: String) -> ExitCode {
+        self.nodes.shutdown().await;
+        cannot_start(conflict)
     }
 
     /// Adds the routes of the framework to a server of the application.
@@ -184,15 +237,20 @@ impl ServerParts {
         self.embedded.mount(app, &self.nodes, &self.endpoint, |scope| self.mount_framework(scope));
     }
 
-    fn mount(&self, app: &mut web::ServiceConfig, routes: &dyn Fn(&mut web::ServiceConfig)) {
-        self.mount_framework(app);
-        self.public.mount(app, self.own_api.is_some());
-        routes(app);
+    fn with_framework(self: Arc<Self>, routes: Routes, patterns: Option<FindPattern>) -> Routes {
+        let gate = self.callers.login.as_ref().map(|login| login.gate(&self.settings, patterns));
+        let public = gate.map_or_else(|| self.public.clone(), PublicPaths::behind);
+        Arc::new(move |app| {
+            self.mount_framework(app);
+            public.mount(app, self.own_api.is_some());
+            routes(app);
+        })
     }
 
     fn mount_framework(&self, app: &mut web::ServiceConfig) {
         let distrusts_callers = self.is_restricted.load(Ordering::Relaxed) || !self.public.is_empty();
-        let is_unchecked: bool = self.command_check.is_empty() && self.own_api.is_none();
+        let has_login: bool = self.callers.login.is_some();
+        let is_unchecked: bool = self.command_check.is_empty() && self.own_api.is_none() && !has_login;
         if distrusts_callers && is_unchecked && self.closed.is_empty() {
             let message = "Callers with the role `client` can send any command to /raft/v1/write, past the \
                            handlers. Call `with_command_check` or `with_client_api` before `serve` or \
@@ -207,7 +265,10 @@ impl ServerParts {
                 for path in self.closed.iter().filter(|_| is_unchecked) {
                     app.service(web::resource(*path).to(refuse_closed));
                 }
-                self.description.iter().for_each(|route| route(app));
+                if has_login {
+                    self.callers.mount(app, &self.settings);
+                }
+                self.description.iter().for_each(|it| (it.mount)(self, app));
                 app.configure(&*self.api).configure(self.admin.routes())
             }
         };

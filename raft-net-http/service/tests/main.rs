@@ -14,6 +14,7 @@ mod housekeeping;
 mod isolation;
 mod large_results;
 mod leader_search;
+mod login;
 mod migration;
 mod mistakes;
 mod openapi;

@@ -3,12 +3,15 @@
 use std::sync::Arc;
 
 use actix_web::{
-    HttpRequest, HttpResponse,
+    HttpMessage, HttpRequest, HttpResponse,
     http::header::{HeaderName, HeaderValue},
     web::Bytes,
 };
-use futures_util::future::LocalBoxFuture;
-use raft_actor::{BatchStateMachine, Config, Consistency, NodeId, Queries, ShardId, internal::KeyedRequest};
+use futures_util::{TryFutureExt, future::LocalBoxFuture};
+use raft_actor::{
+    BatchStateMachine, Config, Consistency, NodeId, Queries, ShardId,
+    internal::{KeyedRequest, without_panic_text},
+};
 use raft_actor_protocol::{
     ApiError,
     internal::batch::ItemHead,
@@ -18,9 +21,13 @@ use raft_actor_protocol::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Body, Budget, Failure, Format, KeyHeader, SessionHeaders, WholeFloats, check, format::complete, header,
-    invalid, whole_floats,
+    Body, Budget, Failure, Format, KeyHeader, SessionHeaders, WholeFloats, check,
+    format::complete,
+    header, invalid,
+    requests::{QueryRequests, WriteRequests},
+    whole_floats,
 };
+use crate::auth::logged_in::LoggedIn;
 
 pub(super) struct Call {
     pub(super) request: HttpRequest,
@@ -33,19 +40,45 @@ pub(super) struct Call {
 }
 
 impl Call {
-    /// Decodes the command, and passes it to the check of the application. Also returns the bytes for
-    /// `write_received`.
-    pub(super) fn command<S: BatchStateMachine>(&self, body: Body) -> Result<(S::Command, Bytes), Failure> {
-        let received = body.as_ref().ok().filter(|_| matches!(self.format, Format::MessagePack)).cloned();
-        let command = self.decode::<S, _>(body)?;
-        check::admit(&self.request, &command).map(|()| (command, received.unwrap_or_default()))
+    /// Decodes the command, and passes it to the check of the application. Also returns its key, and the
+    /// bytes for `write_received`.
+    pub(super) fn write<S: BatchStateMachine>(
+        &self,
+        config: &Config,
+        body: Body,
+    ) -> Result<(Option<KeyedRequest>, S::Command, Bytes), Failure> {
+        let write = match self.request.app_data::<WriteRequests<S::Command>>() {
+            Some(WriteRequests(convert)) => {
+                let (caller, key, body) = (LoggedIn::of(&self.request)?, self.own_key()?, complete(body)?);
+                let (command, content) = convert(self, &caller, Ok(body.clone()))?;
+                (Some(key.for_caller(&caller, &body, content)), command, Bytes::new())
+            }
+            None => {
+                let keyed = self.keyed(config, &body)?;
+                let received = body.as_ref().ok().filter(|_| matches!(self.format, Format::MessagePack));
+                let received = received.cloned().unwrap_or_default();
+                (keyed, self.decode::<S, _>(body)?, received)
+            }
+        };
+        check::admit(&self.request, &write.1).map(|()| write)
     }
 
     pub(super) fn query<S: Queries>(&self, body: Body) -> Result<S::Query, Failure> {
-        self.decode::<S, _>(body)
+        match self.request.app_data::<QueryRequests<S::Query>>() {
+            Some(QueryRequests(convert)) => convert(self, &LoggedIn::of(&self.request)?, body),
+            None => self.decode::<S, _>(body),
+        }
     }
 
-    fn decode<S: BatchStateMachine, T: Serialize + DeserializeOwned>(
+    /// Returns the key of a caller with a login, who has no other way to retry.
+    fn own_key(&self) -> Result<&KeyHeader, ApiError> {
+        if self.item.is_some() {
+            return Err(invalid("each write needs its own Idempotency-Key, so send single requests"));
+        }
+        self.key.as_ref().map_err(ApiError::clone)?.as_ref().ok_or_else(KeyHeader::missing)
+    }
+
+    pub(super) fn decode<S: BatchStateMachine, T: Serialize + DeserializeOwned>(
         &self,
         body: Body,
     ) -> Result<T, Failure> {
@@ -56,7 +89,7 @@ impl Call {
     }
 
     /// Identifies a request to `/raft/v1/write` by its key and its bytes.
-    pub(super) fn keyed(&self, config: &Config, body: &Body) -> Result<Option<KeyedRequest>, ApiError> {
+    fn keyed(&self, config: &Config, body: &Body) -> Result<Option<KeyedRequest>, ApiError> {
         // Without the setting, earlier releases have accepted a key beside the session that protects a write.
         if matches!(self.key, Ok(None))
             || (config.idempotency_key_lifetime.is_none() && self.session()?.is_in_session())
@@ -126,5 +159,12 @@ pub(super) fn operation<T: Clone + Send + Sync + 'static, F: Future<Output = Rep
     shared: T,
     serve: impl Fn(T, Call, Body) -> F + Send + Sync + 'static,
 ) -> Operation {
-    Arc::new(move |call, body| Box::pin(serve(shared.clone(), call, body)))
+    Arc::new(move |call, body| {
+        let has_login = call.request.extensions().contains::<LoggedIn>();
+        // The text of a panic can contain the data of other callers.
+        Box::pin(serve(shared.clone(), call, body).map_err(move |Failure(error)| match has_login {
+            true => Failure(ApiError { message: without_panic_text(&error.message), ..error }),
+            false => Failure(error),
+        }))
+    })
 }

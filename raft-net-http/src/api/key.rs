@@ -15,6 +15,7 @@ use serde::Serialize;
 use sha2::{Digest, Sha256};
 
 use super::{Failure, checked, invalid, unexpected};
+use crate::auth::logged_in::LoggedIn;
 
 const KEY_CHARS_MAX: usize = 255;
 
@@ -63,6 +64,17 @@ impl KeyHeader {
         let scope = user.map(Sha256::digest).unwrap_or_default();
         let key = Sha256::new().chain_update(scope).chain_update(&self.0).finalize();
         KeyedRequest { key: prefix(&key), user: user.map(|_| prefix(&scope)), fingerprint }
+    }
+
+    /// Returns the error for a request that needs a key.
+    pub fn missing() -> ApiError {
+        invalid("the request needs the header Idempotency-Key; send a new UUID, and repeat it in a retry")
+    }
+
+    /// Identifies the request of a caller with a login. A retry has the same bytes or the same content.
+    pub(super) fn for_caller(&self, caller: &LoggedIn, body: &[u8], content: u64) -> KeyedRequest {
+        let bytes = u32::from_be_bytes(prefix(&Sha256::digest(body)));
+        self.request(Some(&caller.id), u64::from(bytes) << 32 | u64::from(content as u32))
     }
 
     /// Identifies a request by its bytes. The lower 48 bits are those of release 0.1.4.

@@ -135,8 +135,7 @@ impl<S: Sharded> Shared<S> {
 
 async fn write<S: Sharded>(shared: Data<S>, call: Call, body: Body) -> Replied {
     let (shard, session) = (call.shard()?, call.session()?);
-    let keyed = call.keyed(shared.node.config(), &body)?;
-    let (command, mut received) = call.command::<S>(body)?;
+    let (keyed, command, mut received) = call.write::<S>(shared.node.config(), body)?;
     let command = checked::<S>(command)?;
     if let Some(request) = keyed {
         let own = shared.shard_of(&command).await?;
@@ -144,7 +143,7 @@ async fn write<S: Sharded>(shared: Data<S>, call: Call, body: Body) -> Replied {
             return Err(invalid(format!("the command belongs to shard {own}, not to shard {named}")).into());
         }
         let output = Box::pin(submit_keyed_to_shard(&shared.node, request, command)).await?;
-        return Ok(Reply { body: encode_output(call.format, &output)?, leader: None });
+        return Ok(Reply { body: encode_output(call.format, &output)?, leader: shared.node.leader_of(own) });
     }
     let shard = match shard {
         None if !session.is_in_session() => shared.shard_of(&command).await?,

@@ -2,6 +2,7 @@
 
 pub(crate) mod caller;
 pub(crate) mod expiry;
+pub(crate) mod logged_in;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;
 #[cfg(not(feature = "tls"))]

@@ -120,6 +120,17 @@ impl Tokens {
 
     /// Returns what the token of a request proves, and the grant of a known token.
     pub(crate) fn check(&self, request: &RequestHead) -> (Token, Option<Grant>) {
+        let found = self.find(request);
+        if found.0 == Token::Unknown
+            && self.0.log_limit.lock().unwrap_or_else(PoisonError::into_inner).allows(Instant::now())
+        {
+            tracing::warn!(target: LOG_TARGET, address = ?request.peer_addr, "a caller uses an unknown token");
+        }
+        found
+    }
+
+    /// Does the same as [`Tokens::check`] for a token that may belong to the application's login.
+    pub(crate) fn find(&self, request: &RequestHead) -> (Token, Option<Grant>) {
         let header = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
         let words = header.and_then(|value| value.split_once(' '));
         let Some((_, token)) = words.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")) else {
@@ -130,16 +141,7 @@ impl Tokens {
         let role: Option<CallerRole> = known.borrow().role_of(token.trim());
         match role {
             Some(role) => (Token::Known(role), Some(Grant { role, token: token.trim().into(), known })),
-            None => {
-                let limit = &self.0.log_limit;
-                if limit.lock().unwrap_or_else(PoisonError::into_inner).allows(Instant::now()) {
-                    tracing::warn!(
-                        target: LOG_TARGET,
-                        address = ?request.peer_addr, "a caller uses an unknown token"
-                    );
-                }
-                (Token::Unknown, None)
-            }
+            None => (Token::Unknown, None),
         }
     }
 }

@@ -23,6 +23,8 @@
 //! ```
 
 pub(crate) mod body;
+pub(crate) mod cors;
+pub(crate) mod login;
 mod origin;
 pub(crate) mod public;
 mod revocation;
@@ -52,6 +54,7 @@ pub use self::routes::{for_everyone, for_viewers};
 pub(crate) use self::{body::BodyBytesMax, public::PublicPaths};
 use self::{
     body::{Body, Limits},
+    login::LoginGate,
     origin::Addresses,
 };
 use crate::{
@@ -162,6 +165,15 @@ impl RequestGuard {
         request.extensions_mut().insert(token);
         let certified: Option<CallerRole> = request.conn_data::<Caller>().and_then(Caller::role);
         (Some(token), grant.filter(|grant| Some(grant.role) > certified))
+    }
+
+    /// Returns whether this guard would admit a request to a route that needs this role.
+    fn grants(&self, request: &HttpRequest, needed: CallerRole) -> bool {
+        let (caller, head) = (request.conn_data::<Caller>(), request.head());
+        let token = self.tokens.as_ref().map(|tokens| tokens.find(head).0);
+        let must_identify = caller.is_some() || token.is_some();
+        self.addresses.check(head, must_identify).is_ok()
+            && (!must_identify || authorize(needed, caller, token).is_ok())
     }
 
     /// Returns an error if a request must not reach the application.
@@ -278,6 +290,10 @@ where
             let limits: Limits = paths.limits(&self.guard.limits);
             return self.call_public(request, &limits);
         }
+        if LoginGate::has_admitted(request.request()) {
+            let answer = self.service.call(request);
+            return Box::pin(async { Ok(answer.await?.map_into_left_body()) });
+        }
         let (token, grant) = self.guard.token_of(request.request());
         if let Err((kind, refusal)) = self.guard.check(request.request(), token) {
             let body = request.take_payload();
@@ -291,7 +307,7 @@ where
             });
         }
         if let Some(grant) = &grant {
-            revocation::guard_body(&mut request, grant);
+            revocation::guard_body(&mut request, Box::pin(grant.clone().revoked()));
         }
         let body = Body::guard(&mut request, &self.guard.limits);
         let revocable = grant.map(|grant| (grant, body.clone()));
@@ -304,7 +320,9 @@ where
             })
         };
         match revocable {
-            Some((grant, body)) => Box::pin(revocation::guard_response(answer, body, grant)),
+            Some((grant, body)) => {
+                Box::pin(revocation::guard_response(answer, body, Box::pin(grant.revoked())))
+            }
             None => Box::pin(answer),
         }
     }

@@ -11,6 +11,7 @@ use actix_web::{
     App, HttpServer,
     body::MessageBody,
     dev::{Server, ServerHandle, ServiceFactory, ServiceRequest, ServiceResponse},
+    middleware::from_fn,
     rt::net::TcpStream,
     web,
 };
@@ -31,7 +32,7 @@ use super::{
     connections,
     drain::Drain,
     exit::report,
-    guard::BodyBytesMax,
+    guard::{BodyBytesMax, cors::add_cors_headers, login::require_login},
     hangup::Credentials,
     old_clients::avoid_chunks,
     other_server::Running,
@@ -302,9 +303,11 @@ async fn bind_and_start(
         let app = App::new()
             .wrap_fn(|request, service| catch_panics(usual_forms::rewrite(request), service))
             .wrap_fn(avoid_chunks)
+            .wrap(from_fn(require_login))
             .wrap(guard.clone())
             .wrap_fn(admit)
             .wrap_fn(move |request, service| drain.clone().track(request, service))
+            .wrap_fn(add_cors_headers)
             .app_data(web::PayloadConfig::new(body_bytes_max))
             .app_data(BodyBytesMax(body_bytes_max));
         let app = if for_nodes { app.configure(endpoint.routes()) } else { app };

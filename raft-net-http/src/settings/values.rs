@@ -16,12 +16,15 @@ use raft_actor_protocol::{
 };
 
 use super::{Definition, spelling::closest};
-use crate::server::exit::{EXIT_REFUSED, code_for_refusal};
+use crate::server::{
+    exit::{EXIT_REFUSED, code_for_refusal},
+    guard::cors::parse_origin,
+};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 
-type Converted<T> = Result<T, Box<dyn Error>>;
+pub(super) type Converted<T> = Result<T, Box<dyn Error>>;
 
 /// All problems of a configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -117,7 +120,7 @@ impl Values {
 
     /// Returns the converted value of a setting. Returns `None` if it is not set or is invalid. Records a
     /// problem if it is invalid, or if a required setting is missing.
-    fn take<T>(&mut self, name: &str, convert: impl FnOnce(&Value) -> Converted<T>) -> Option<T> {
+    pub(super) fn take<T>(&mut self, name: &str, convert: impl FnOnce(&Value) -> Converted<T>) -> Option<T> {
         let value = self.values.remove(name)?;
         if is_unset(&value) {
             self.report_if_required(name);
@@ -133,7 +136,7 @@ impl Values {
         self.values.remove(name)?.into_string().ok()
     }
 
-    fn report_if_required(&mut self, name: &str) {
+    pub(super) fn report_if_required(&mut self, name: &str) {
         let definition = self.definitions.iter().find(|definition| definition.name == name).copied();
         if let Some(required) = definition.filter(|definition| definition.required) {
             self.report(format!("{name} is not set; for example {}", required.example));
@@ -217,12 +220,20 @@ impl Values {
     }
 
     /// Returns the items of a text or an array. See [`parse_list`]. A table has an item `key=value` per key.
+    ///
+    /// This also turns each word of a comment into an item, so read tokens with [`Values::secrets`].
     pub fn list(&mut self, name: &str) -> Vec<String> {
         let list: Option<Vec<String>> = self.take(name, items);
         if list.as_ref().is_some_and(Vec::is_empty) {
             self.report_if_required(name);
         }
         list.unwrap_or_default()
+    }
+
+    /// Returns a list of web origins, such as `https://app.example.com`, as browsers spell them.
+    pub fn origins(&mut self, name: &str) -> Vec<String> {
+        let parsed: Result<Vec<String>, String> = self.list(name).iter().map(|it| parse_origin(it)).collect();
+        parsed.map_err(|problem| self.report(format!("{name}: {problem}"))).unwrap_or_default()
     }
 
     pub(super) fn nodes(&mut self, name: &str) -> BTreeSet<NodeId> {

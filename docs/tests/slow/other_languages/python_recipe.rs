@@ -26,14 +26,17 @@ fn block(words: &str) -> &'static str {
     found.and_then(|block| block.split_once('\n')).expect("the guide has this block").1
 }
 
+fn start_node(nodes: &mut Processes, node: usize) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_template"));
+    command.args(nodes.node_flags(node, 3));
+    command.args(["--api-users=ada=ada-token,ada=new-token", "--webhook=stderr", "--deployment=test"]);
+    let certs = nodes.path(&format!("certs/node-{node}"));
+    command.envs(certs.exists().then_some(("RAFT_CERTS", certs)));
+    nodes.spawn(node, command).unwrap();
+}
+
 fn start(nodes: &mut Processes) {
-    for node in nodes.nodes() {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_template"));
-        command.args(nodes.node_flags(node, 3)).args(["--api-users=ada=ada-token", "--webhook=stderr"]);
-        let certs = nodes.path(&format!("certs/node-{node}"));
-        command.envs(certs.exists().then_some(("RAFT_CERTS", certs)));
-        nodes.spawn(node, command).unwrap();
-    }
+    nodes.nodes().for_each(|node| start_node(nodes, node));
 }
 
 fn cluster_without_tls() -> Processes {
@@ -71,9 +74,8 @@ fn assert_fails(python: &mut Command, cause: &str) -> String {
     last.filter(|it| it.contains(cause)).expect(&errors)[..36].to_owned()
 }
 
-#[test]
-#[ignore = "needs openapi-python-client"]
-fn the_recipe_works_with_tls_and_names_a_missing_ca_and_a_wrong_token() {
+/// Also returns the URLs of the nodes.
+fn cluster_with_tls() -> (Processes, String) {
     let mut nodes = Processes::new(3);
     let (address, certs) = (nodes.address(1), nodes.path("certs").display().to_string());
     let names = ["--node=1=127.0.0.1", "--node=2=127.0.0.1", "--node=3=127.0.0.1"];
@@ -88,7 +90,14 @@ fn the_recipe_works_with_tls_and_names_a_missing_ca_and_a_wrong_token() {
     run(&nodes, &download.replace("10.0.0.1:7001", &address));
     run(&nodes, &format!("pip() {{ :; }}\n{}", block("pip install")));
 
-    let urls = Vec::from_iter(nodes.addresses().iter().map(|it| format!("https://{it}/api"))).join(" ");
+    let urls = Vec::from_iter(nodes.addresses().iter().map(|it| format!("https://{it}"))).join(" ");
+    (nodes, urls)
+}
+
+#[test]
+#[ignore = "needs openapi-python-client"]
+fn the_recipe_works_with_tls_and_names_a_missing_ca_and_a_wrong_token() {
+    let (mut nodes, urls) = cluster_with_tls();
     assert_fails(&mut recipe(&nodes, &urls, "seconds=1"), "CERTIFICATE_VERIFY_FAILED");
     let ca = ("API_CA", "certs/client/ca.pem");
     assert_fails(recipe(&nodes, &urls, "").envs([ca, ("API_TOKEN", "wrong")]), "the token is unknown");
@@ -114,7 +123,7 @@ fn the_recipe_waits_behind_haproxy_until_a_node_is_ready() {
     let _haproxy = Process::spawn(&mut haproxy).unwrap();
     wait_until(TIMEOUT, "the proxy", || TcpStream::connect(&proxy).is_ok());
 
-    let url = format!("http://{proxy}/api");
+    let url = format!("http://{proxy}");
     assert_fails(&mut recipe(&nodes, &url, "seconds=1"), "status 503: <html>");
     let refusals = || fs::read_to_string(nodes.path("requests")).unwrap().matches(" 503 ").count();
     let (before, mut python) = (refusals(), recipe(&nodes, &url, ""));
@@ -127,14 +136,14 @@ fn the_recipe_waits_behind_haproxy_until_a_node_is_ready() {
 /// Returns the URL of a server that forwards each write to a node, and then responds only with `status`.
 fn losing_responses(node: String, status: &'static str) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://{}/api", listener.local_addr().unwrap());
+    let url = format!("http://{}", listener.local_addr().unwrap());
     thread::spawn(move || {
         for mut stream in listener.incoming().map(Result::unwrap) {
             let (head, body) = (read_until(&mut stream, "\r\n\r\n"), read_until(&mut stream, "}"));
             let is_kept = |line: &&str| ["Host", "Auth", "Idem"].iter().any(|it| line.starts_with(it));
             let headers: String = head.split_inclusive('\n').filter(is_kept).collect();
             wait_until(TIMEOUT, "the write", || {
-                send(&node, "POST /api/raft/v1/write", &headers, &body).starts_with("HTTP/1.1 200")
+                send(&node, "POST /raft/v1/write", &headers, &body).starts_with("HTTP/1.1 200")
             });
             mock::send(&mut stream, status, "");
         }
@@ -147,11 +156,7 @@ fn losing_responses(node: String, status: &'static str) -> String {
 fn the_recipe_repeats_its_key_after_a_408() {
     let nodes = cluster_without_tls();
     let failing = ["408 Request Timeout", "502 Bad Gateway"].map(|it| losing_responses(nodes.address(1), it));
-    assert_holds_once(&mut recipe(
-        &nodes,
-        &format!("{} http://{}/api", failing.join(" "), nodes.address(2)),
-        "",
-    ));
+    assert_holds_once(&mut recipe(&nodes, &format!("{} http://{}", failing.join(" "), nodes.address(2)), ""));
 }
 
 #[test]
@@ -160,6 +165,41 @@ fn the_key_of_a_failed_write_gets_its_output_later() {
     let nodes = cluster_without_tls();
     let failing = losing_responses(nodes.address(1), "408 Request Timeout");
     let key = assert_fails(&mut recipe(&nodes, &failing, "seconds=1"), "status 408");
-    let url = format!("http://{}/api", nodes.address(2));
+    let url = format!("http://{}", nodes.address(2));
     assert_holds_once(&mut recipe(&nodes, &url, &format!("key='{key}'")));
+}
+
+#[test]
+#[ignore = "needs openapi-python-client"]
+fn each_write_counts_once_over_tls_across_kills_and_a_refreshed_token() {
+    let (mut nodes, urls) = cluster_with_tls();
+    // Each attempt has the other token. A hold that runs twice has the output `taken`.
+    let load = "tokens = itertools.cycle(['ada-token', 'new-token'])\n\
+        refresh = lambda request: request.headers.update({'authorization': f'Bearer {next(tokens)}'})\n\
+        for client in clients: client.get_httpx_client().event_hooks['request'].append(refresh)\n\
+        for seat in itertools.takewhile(lambda _: not os.path.exists('done'), itertools.count()):\n    \
+        assert write_once(clients, CommandHold(type_='hold', seat=str(seat), seconds=600)).type_ == 'held'\n    \
+        print(file=open('progress', 'a'))\n";
+    let mut python = Command::new("python3");
+    python.args(["-c", &[block("def write_once"), block("API_URLS"), load].concat()]);
+    let recipe = recipe(&nodes, &urls, "");
+    python
+        .envs(recipe.get_envs().filter_map(|(name, value)| Some((name, value?))))
+        .current_dir(nodes.path(""));
+    let python = Process::spawn(python.env("API_CA", "certs/client/ca.pem")).unwrap();
+    let progress = nodes.path("progress");
+    let await_writes = || {
+        let count = || fs::metadata(&progress).map_or(0, |it| it.len());
+        let before = count();
+        wait_until(TIMEOUT, "further writes", || count() > before + 20);
+    };
+    // One of them leads.
+    for node in nodes.nodes() {
+        await_writes();
+        nodes.kill(node);
+        await_writes();
+        start_node(&mut nodes, node);
+    }
+    fs::write(nodes.path("done"), "").unwrap();
+    assert!(python.wait_for_exit(TIMEOUT).success());
 }

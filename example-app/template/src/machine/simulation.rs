@@ -6,8 +6,7 @@ use raft_actor_testkit::{
 };
 use raft_service::{Queries, SerdeMachine};
 
-use super::{Answer, Command, Query, State};
-use crate::user::{UserCommand, UserQuery};
+use super::{Answer, Command, Query, State, UserCommand, UserQuery};
 
 /// Each ticket has a seat of its own.
 fn check_invariant(state: &State) -> Result<(), String> {
@@ -22,19 +21,14 @@ struct Customers;
 
 impl Workload for Customers {
     type Machine = SerdeMachine<State>;
-    type Query = UserQuery<Query>;
+    type Query = UserQuery;
     type Answer = Result<Answer, String>;
 
     fn machine(&self) -> SerdeMachine<State> {
         SerdeMachine::new(State::default())
     }
 
-    fn next(
-        &self,
-        client: u64,
-        number: u64,
-        chance: &mut Chance,
-    ) -> Operation<UserCommand<Command>, UserQuery<Query>> {
+    fn next(&self, client: u64, number: u64, chance: &mut Chance) -> Operation<UserCommand, UserQuery> {
         // All clients compete for the same seats, and spend four operations on each.
         let (user, seat) = (format!("user{client}"), format!("A{}", number / 4));
         let command = match chance.below(3) {
@@ -45,7 +39,7 @@ impl Workload for Customers {
         Operation::Write(UserCommand { user, command })
     }
 
-    fn read(state: &SerdeMachine<State>, query: &UserQuery<Query>) -> Result<Answer, String> {
+    fn read(state: &SerdeMachine<State>, query: &UserQuery) -> Result<Answer, String> {
         check_invariant(state)?;
         Ok(state.answer(query.clone()))
     }

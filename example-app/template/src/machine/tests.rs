@@ -1,46 +1,39 @@
 //! Tests the API on three real nodes, and the rules during a backlog of deadlines.
 
-use std::time::Duration;
+use raft_service::{
+    Client, ClusterTime, ConnectOptions, Interface, Position, Service, StateMachine, connect,
+    testing::Cluster, tokio,
+};
 
-use raft_service::{ClusterTime, Position, Service, StateMachine, testing::Cluster, tokio};
+use super::{Answer, Command, EXPIRIES_MAX, Output, Query, State, UserCommand};
+use crate::{login, serve};
 
-use super::{Command, EXPIRIES_MAX, Output, State};
-use crate::{login::Login, routes, user::UserCommand};
-
-/// Retries with the same key while the cluster has no leader.
-async fn write(address: &str, token: &str, key: &str, command: &Command) -> Output {
-    let client = reqwest::Client::builder().no_proxy().build().unwrap();
-    for _ in 0..100 {
-        let request = client.post(format!("http://{address}/api/raft/v1/write")).bearer_auth(token);
-        let request = request.header("idempotency-key", key).body(serde_json::to_vec(command).unwrap());
-        let response = request.send().await.unwrap();
-        if !response.status().is_server_error() {
-            let body = response.text().await.unwrap();
-            return serde_json::from_str(&body).expect(&body);
-        }
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
-    panic!("{address} has failed each attempt of {command:?}");
+async fn log_in(
+    addresses: &[String],
+    token: &'static str,
+) -> Client<Interface<Command, Output, Query, Answer>> {
+    let options =
+        ConnectOptions::default().with_login(move || async move { Ok::<_, String>(token.to_owned()) });
+    connect(addresses, options).await.unwrap()
 }
 
 #[tokio::test]
-async fn a_hold_and_its_key_survive_the_loss_of_the_leader() {
+async fn a_hold_belongs_to_its_user_and_survives_the_loss_of_the_leader() {
     let mut cluster = Cluster::start(async |settings| {
         let raft = Service::builder(State::default()).settings(settings).start().await?;
-        let users_by_token = ["ada", "bob"].map(|user| (format!("{user}-token"), user.to_owned())).into();
-        tokio::spawn(routes::serve(raft.clone(), Login { users_by_token }));
+        let users = ["ada", "bob"].map(|user| (user.to_owned(), format!("{user}-token")));
+        tokio::spawn(serve(raft.clone(), login::with_tokens(users.into())));
         Ok(raft)
     });
-    let hold = Command::Hold { seat: "A1".into(), seconds: 600 };
-    assert_eq!(write(&cluster.address(1), "ada-token", "first", &hold).await, Output::Held);
+    let (leader, addresses) = (cluster.leader().await, [1, 2, 3].map(|node| cluster.address(node)));
+    let (ada, bob) = (log_in(&addresses, "ada-token").await, log_in(&addresses, "bob-token").await);
+    assert_eq!(ada.write(Command::Hold { seat: "A1".into(), seconds: 600 }).await, Ok(Output::Held));
 
-    let leader = cluster.leader().await;
     cluster.kill(leader);
-    let survivor = cluster.address(leader % 3 + 1);
-    // Only the same user with the same key gets the first output.
-    assert_eq!(write(&survivor, "ada-token", "first", &hold).await, Output::Held);
-    assert_eq!(write(&survivor, "ada-token", "second", &hold).await, Output::Taken);
-    assert_eq!(write(&survivor, "bob-token", "first", &hold).await, Output::Taken);
+    let confirm = Command::Confirm { seat: "A1".into() };
+    assert_eq!(bob.write(confirm.clone()).await, Ok(Output::NotHeld));
+    assert_eq!(ada.write(confirm).await, Ok(Output::Sold { ticket: 1 }));
+    assert_eq!(bob.query(Query::Seat { seat: "A1".into() }).await, Ok(Answer::Taken));
 }
 
 #[test]

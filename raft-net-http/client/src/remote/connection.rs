@@ -113,6 +113,11 @@ impl RemoteConnection {
                 return Err(OpenSession { name: Some(name.clone()), client, limits: Some(limits) });
             }
             SessionCommand::WithoutSession(ref command) => (self.node.headers(), command),
+            SessionCommand::InSession { session, sequence, ref command, .. }
+                if let Some(login) = &self.node.shared.login =>
+            {
+                (Headers { key: Some(login.key(session, sequence)), ..self.node.headers() }, command)
+            }
             SessionCommand::InSession { session, sequence, lowest_awaited, ref command } => {
                 let headers = Headers {
                     session: Some(session),

@@ -95,7 +95,9 @@ pub fn read(file: &Path) -> Result<String, CredentialError> {
         token if !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic()) => {
             Ok(token.to_owned())
         }
-        _ => Err(at(file)("the file must contain only the token that `raftctl token new` has printed")),
+        _ => Err(at(file)(
+            "the file must contain only one token, such as the one that `raftctl token new` has printed",
+        )),
     }
 }
 

@@ -20,7 +20,7 @@ use axum::{
     },
 };
 use raft_actor_client::error::ErrorKind;
-use raft_net_http::internal::BodyHash;
+use raft_net_http::internal::{BodyHash, LoggedIn};
 use tokio::{runtime::Handle, sync::oneshot, task::JoinError};
 use tower_service::Service as _;
 
@@ -89,6 +89,9 @@ fn convert_request(request: &HttpRequest, payload: Payload) -> Result<Request, h
     }
     if let Some(hash) = request.extensions().get::<BodyHash>() {
         builder = builder.extension(hash.clone());
+    }
+    if let Some(caller) = request.extensions().get::<LoggedIn>() {
+        builder = builder.extension(caller.clone());
     }
     if matches!(payload, Payload::None) {
         return builder.body(Body::empty());

@@ -14,7 +14,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use raft_actor_client::requests::{IDEMPOTENCY_KEY_HEADER, JSON};
-use raft_net_http::internal::{BodyHash, KeyHeader, from_json_within};
+use raft_net_http::internal::{BodyHash, KeyHeader, LoggedIn, from_json_within};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -22,9 +22,18 @@ use crate::{
     event_stream::{EventStream, HEADERS, LAST_EVENT_ID, LastEventId},
     first_write::FirstWrites,
     idempotency_key::IdempotencyKey,
+    login::{Caller, Identity},
     session::Session,
     strict_json::{StrictJson, refuse_foreign_form},
 };
+
+impl<T: Sync, C: Identity> FromRequestParts<T> for Caller<C> {
+    type Rejection = Error;
+
+    async fn from_request_parts(request: &mut Parts, _: &T) -> Result<Caller<C>, Error> {
+        Ok(Caller(LoggedIn::require(request.extensions.get())?.caller()?))
+    }
+}
 
 impl<T: Sync> FromRequestParts<T> for Session {
     type Rejection = Error;

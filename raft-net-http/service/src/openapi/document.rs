@@ -23,7 +23,9 @@ pub(super) fn of(server: &ServerParts, Schemas { operations, mut named }: Schema
         settings.raft.key_lifetime().as_secs()
     );
     let schema = json!({ "type": "string", "pattern": KEY_PATTERN, "maxLength": 255 });
-    let key = header("Idempotency-Key", &description, schema);
+    let (mut key, has_login) =
+        (header("Idempotency-Key", &description, schema), server.callers.login.is_some());
+    key["required"] = has_login.into();
     let consistency = header(
         CONSISTENCY_HEADER,
         "How recent the answer must be. `within=` takes milliseconds. Default: linearizable.",
@@ -55,7 +57,7 @@ pub(super) fn of(server: &ServerParts, Schemas { operations, mut named }: Schema
         "paths": Map::from_iter(paths),
         "components": { "schemas": named },
     });
-    if settings.tokens.is_some() {
+    if settings.tokens.is_some() || has_login {
         document["components"]["securitySchemes"] =
             json!({ "token": { "type": "http", "scheme": "bearer" } });
         document["security"] = json!([{ "token": [] }]);

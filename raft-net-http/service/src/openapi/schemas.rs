@@ -19,6 +19,7 @@ pub(super) fn of<T: JsonSchema>(generator: &mut SchemaGenerator) -> Value {
     generator.subschema_for::<T>().to_value()
 }
 
+#[derive(Clone)]
 pub(super) struct Schemas {
     /// The request and the response of each operation.
     pub(super) operations: Vec<(Value, Value)>,

@@ -4,13 +4,14 @@ use std::sync::{Arc, atomic::AtomicUsize};
 
 use actix_web::{HttpRequest, HttpResponse, guard::fn_guard, web};
 
-use super::body::Limits;
+use super::{body::Limits, login::LoginGate};
 use crate::auth::caller::is_reserved;
 
 /// The name of a route that never runs, and shows which paths no earlier route matches.
 const MARKER: &str = "raft-public";
 
-/// The path prefixes for which the guard of the server checks no host, origin or role.
+/// The requests for which the guard of the server checks no host, origin or role: those below a prefix, or
+/// those that a login checks.
 ///
 /// This type is public only for `raft-service`.
 #[derive(Clone, Default)]
@@ -18,6 +19,7 @@ pub struct PublicPaths {
     /// Without a trailing slash.
     prefixes: Vec<String>,
     has_marker: bool,
+    pub(super) login: Option<Arc<LoginGate>>,
     /// The bytes of unfinished bodies. Anonymous callers must not use up the budget of the other routes.
     used: Arc<AtomicUsize>,
 }
@@ -41,14 +43,18 @@ impl PublicPaths {
         self.prefixes.push(path.to_owned());
     }
 
+    pub fn behind(login: LoginGate) -> PublicPaths {
+        PublicPaths { login: Some(Arc::new(login)), ..PublicPaths::default() }
+    }
+
     pub fn is_empty(&self) -> bool {
-        self.prefixes.is_empty()
+        self.prefixes.is_empty() && self.login.is_none()
     }
 
     /// Call this just before you add the application's routes. If `follows_others`, earlier routes can have
     /// paths that are not reserved. They stay protected.
     pub fn mount(&self, app: &mut web::ServiceConfig, follows_others: bool) {
-        if self.prefixes.is_empty() {
+        if self.is_empty() {
             return;
         }
         // The marker hides the patterns of later routes from middleware, so it exists only if it is needed.
@@ -69,6 +75,9 @@ impl PublicPaths {
     /// axum routes the raw path, and actix-web the decoded one. A prefix has no escapes, so a raw path that
     /// begins with it is public for both.
     fn contains(&self, request: &HttpRequest) -> bool {
+        if let Some(login) = &self.login {
+            return login.covers(request);
+        }
         let (raw, decoded): (&str, &str) = (request.path(), request.match_info().as_str());
         let is_below = |prefix: &String| {
             raw.strip_prefix(prefix.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))

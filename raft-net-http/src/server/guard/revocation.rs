@@ -16,21 +16,18 @@ use bytes::Bytes;
 use futures_util::{StreamExt, future::LocalBoxFuture, stream};
 use raft_actor_protocol::{ApiError, error::ErrorKind};
 
-use crate::{
-    auth::tokens::Grant,
-    common::{close_after::close_after, failure::Failure},
-};
+use crate::common::{close_after::close_after, failure::Failure};
 
 const REVOKED: &str = "the token of this request was revoked";
 
 /// Makes the request body fail after the revocation. The application may read it in another task, which the
 /// end of the response does not reach while the client refuses to read.
-pub(super) fn guard_body(request: &mut ServiceRequest, grant: &Grant) {
+pub(super) fn guard_body(request: &mut ServiceRequest, revoked: LocalBoxFuture<'static, ()>) {
     let mut payload: Payload = request.take_payload();
     if matches!(payload, Payload::None) {
         return;
     }
-    let mut revoked: Option<LocalBoxFuture<'static, ()>> = Some(Box::pin(grant.clone().revoked()));
+    let mut revoked = Some(revoked);
     let pieces = stream::poll_fn(move |task| match revoked.as_mut().map(|it| it.as_mut().poll(task)) {
         Some(Poll::Pending) => payload.poll_next_unpin(task),
         Some(Poll::Ready(())) => {
@@ -46,9 +43,8 @@ pub(super) fn guard_body(request: &mut ServiceRequest, grant: &Grant) {
 pub(super) async fn guard_response<B: MessageBody + 'static>(
     response: impl Future<Output = Result<ServiceResponse<EitherBody<B>>, actix_web::Error>>,
     request_body: impl Unpin + 'static,
-    grant: Grant,
+    mut revoked: LocalBoxFuture<'static, ()>,
 ) -> Result<ServiceResponse<EitherBody<B>>, actix_web::Error> {
-    let mut revoked: LocalBoxFuture<'static, ()> = Box::pin(grant.revoked());
     let response: ServiceResponse<EitherBody<B>> = tokio::select! {
         biased;
         response = response => response?,
