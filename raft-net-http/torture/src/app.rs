@@ -7,7 +7,8 @@ use std::{env, process::ExitCode, time::Duration};
 
 use clap::ValueEnum;
 use raft_service::{
-    EventStream, FeedEvent, LastEventId, Queries, Service, ShardedService, StateMachineError, store, web,
+    Error, EventStream, FeedEvent, LastEventId, Login, Queries, Service, ShardedService, StateMachineError,
+    store, web,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -22,6 +23,7 @@ use self::stored::Stored;
 /// The command line belongs to the node's settings, so these are environment variables.
 pub const FORM_VARIABLE: &str = "TEST_APP_FORM";
 pub const WEBHOOK_VARIABLE: &str = "TEST_APP_WEBHOOK";
+pub(crate) const LOGIN_VARIABLE: &str = "TEST_APP_LOGIN";
 pub(crate) const BUILD_VARIABLE: &str = "TEST_APP_BUILD";
 
 /// The message of the only panic that a node may log.
@@ -117,25 +119,42 @@ pub async fn serve(form: Form) -> ExitCode {
 }
 
 async fn serve_one_group<S: 'static, M: Queries<Command = Command, Output = Value>>(
-    raft: Service<S, M>,
+    mut raft: Service<S, M>,
 ) -> ExitCode {
     raft.deliver("webhook", Command::Delivered, post);
     raft.deliver_outbox("audit", post);
     let events = |raft: Service<S, M>, key: web::Path<String>, after: LastEventId| async move {
         EventStream::new(raft.follow(after.number()).await, values_of(key.into_inner()))
     };
+    if let Some(login) = login() {
+        raft = raft.with_login(login).with_write_requests(unchanged).with_query_requests(unchanged);
+    }
     raft.with_queries().serve(move |app| _ = app.route("/events/{key}", web::get().to(events))).await
 }
 
 async fn serve_shards() -> ExitCode {
-    let raft =
+    let mut raft =
         ShardedService::<Memory>::builder().shards(SHARDS).initial_groups(DATA_GROUPS).start_or_exit().await;
     raft.deliver("webhook", Command::Delivered, post);
     raft.deliver_outbox("audit", post);
     let events = |raft: ShardedService<Memory>, key: web::Path<String>, after: LastEventId| async move {
         EventStream::new(raft.follow(key.as_bytes(), after.number()).await, values_of(key.into_inner()))
     };
+    if let Some(login) = login() {
+        raft = raft.with_login(login).with_write_requests(unchanged).with_query_requests(unchanged);
+    }
     raft.serve(move |app| _ = app.route("/events/{key}", web::get().to(events))).await
+}
+
+/// A token is `USER.NUMBER`. All requests without one belong to one user.
+fn login() -> Option<Login> {
+    let user_of = |token: &str| token.split('.').next().unwrap_or_default().to_owned();
+    env::var_os(LOGIN_VARIABLE)
+        .map(|_| Login::new(async move |it| Ok(user_of(it.bearer().unwrap_or("checker")))))
+}
+
+fn unchanged<T>(_: String, request: T) -> Result<T, Error> {
+    Ok(request)
 }
 
 fn values_of(key: String) -> impl Fn(FeedEvent<Change>) -> Option<Value> {

@@ -17,7 +17,7 @@ use raft_service::{
 
 use crate::{
     Result,
-    app::{BUILD_VARIABLE, FORM_VARIABLE, Form, WEBHOOK_VARIABLE},
+    app::{BUILD_VARIABLE, FORM_VARIABLE, Form, LOGIN_VARIABLE, WEBHOOK_VARIABLE},
 };
 
 pub(crate) const VOTERS: usize = 3;
@@ -36,6 +36,7 @@ pub(crate) struct Cluster {
     pub(crate) processes: Processes,
     pub(crate) network: Option<Network>,
     pub(crate) form: Form,
+    pub(crate) has_login: bool,
     /// The settings that all nodes share from their next start on.
     pub(crate) flags: Vec<OsString>,
     pub(crate) webhook: String,
@@ -59,6 +60,7 @@ impl Cluster {
             processes,
             network,
             form,
+            has_login: false,
             flags,
             webhook,
             build,
@@ -77,7 +79,9 @@ impl Cluster {
         let mut command = Command::new("env");
         command.args(self.network.iter().flat_map(|it| it.inside(node))).args(wrapper).arg(&self.program);
         command.env(FORM_VARIABLE, format!("{:?}", self.form)).env(WEBHOOK_VARIABLE, &self.webhook);
-        command.env(BUILD_VARIABLE, self.build.to_string());
+        command
+            .env(BUILD_VARIABLE, self.build.to_string())
+            .envs(self.has_login.then_some((LOGIN_VARIABLE, "1")));
         command.env("RAFT_EXIT_WITH_PARENT", "true").env("RAFT_HTTP_WORKERS", "auto");
         command.env("RAFT_IDEMPOTENCY_KEY_LIFETIME", "1h");
         command.args(["--node-id", &node.to_string(), "--address", &self.processes.address(node)]);

@@ -273,7 +273,12 @@ impl Torture {
             // A compaction frees space, and the log has allocated some in advance.
             it.cluster.disks[node - 1].fill();
             let put = Command::Put { key: random_key().to_owned(), value: "v".repeat(100_000) };
-            it.cluster.operator(next(node)).write(&json!(put))?;
+            it.post_once(
+                next(node),
+                "write",
+                &[("idempotency-key", fastrand::u128(..).to_string())],
+                &json!(put),
+            )?;
             it.check_logged(node, logged, NO_SPACE)
         })?;
         self.wait("health: a full disk", |it| {

@@ -1,4 +1,4 @@
-//! The clients: writers with sessions, a reader on each node, readers of the feed, and the webhook.
+//! The clients: writers with sessions or a login, a reader on each node, readers of the feed, and the webhook.
 
 use std::{
     io::{BufRead, BufReader},
@@ -11,7 +11,7 @@ use std::{
 };
 
 use raft_harness::{http::agent, mock};
-use raft_service::{ClientConfig, connect, connect_sharded, raft_actor_client::Operator};
+use raft_service::{ClientConfig, ConnectOptions, connect, connect_sharded, raft_actor_client::Operator};
 use serde_json::Value;
 use tokio::runtime;
 
@@ -55,13 +55,14 @@ impl Load {
         })
     }
 
-    pub(crate) fn start(self: &Arc<Load>, form: Form, addresses: &[String]) {
+    pub(crate) fn start(self: &Arc<Load>, form: Form, has_login: bool, addresses: &[String]) {
         for writer in 0..WRITERS {
             let (load, mut addresses) = (self.clone(), addresses.to_vec());
             addresses.rotate_left(writer);
             thread::spawn(move || {
                 let runtime = runtime::Builder::new_current_thread().enable_all().build();
-                if let Err(error) = runtime.expect("a runtime starts").block_on(load.connect(form, addresses))
+                if let Err(error) =
+                    runtime.expect("a runtime starts").block_on(load.connect(form, has_login, addresses))
                 {
                     load.ledger().fail(format!("availability: a write has failed: {error}"));
                 }
@@ -90,15 +91,19 @@ impl Load {
         });
     }
 
-    async fn connect(&self, form: Form, addresses: Vec<String>) -> Result {
+    async fn connect(&self, form: Form, has_login: bool, addresses: Vec<String>) -> Result {
         // The client retries until it has a result, so no write has an unknown outcome.
         let mut config = ClientConfig::default();
         config.deadline = TIMEOUT;
+        let mut options = ConnectOptions::from(config);
+        if has_login {
+            options = options.with_login(async || Ok::<_, String>(format!("writer.{}", fastrand::u32(..))));
+        }
         if form == Form::Sharded {
-            let client = connect_sharded::<Memory>(addresses, config).await?;
+            let client = connect_sharded::<Memory>(addresses, options).await?;
             self.write(async |command| Ok(client.write(command).await?)).await
         } else {
-            let client = connect::<Memory>(addresses, config).await?;
+            let client = connect::<Memory>(addresses, options).await?;
             self.write(async |command| Ok(client.write(command).await?)).await
         }
     }

@@ -34,8 +34,11 @@ impl Torture {
         Ok(Acknowledged { command, headers, count })
     }
 
-    /// Returns the headers for the first write.
+    /// Returns the headers for the first write. A caller with a login gets a key instead.
     pub(crate) fn open_session(&mut self, command: &Value) -> Result<Vec<(&'static str, String)>> {
+        if self.cluster.has_login {
+            return Ok(vec![("idempotency-key", fastrand::u128(..).to_string())]);
+        }
         let mut headers = Vec::new();
         if self.cluster.form == Form::Sharded {
             let shard =

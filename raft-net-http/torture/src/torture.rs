@@ -77,6 +77,8 @@ pub fn run(program: &Path, plan: &Plan) -> Result {
     let network = faults.iter().any(|it| it.is_partition()).then(|| Network::new(NODES)).transpose()?;
     let host = network.as_ref().map_or("127.0.0.1".to_owned(), |it| it.host(0));
     let (mut cluster, load) = (Cluster::new(program, plan.form, network), Arc::<Load>::default());
+    // Only a session makes the refusal of a panic final.
+    cluster.has_login = plan.seed % 3 != 2 && !faults.contains(&Fault::Panic);
     cluster.webhook = load.clone().serve_webhook(&host);
     for node in (1..=NODES).filter(|_| faults.contains(&Fault::Fill)) {
         cluster.disks.push(SmallDisk::new(cluster.processes.data(node), DISK_MEBIBYTES)?);
@@ -110,7 +112,7 @@ impl Torture {
         self.await_health(VOTERS)?;
         self.cluster.start(NODES)?;
         self.await_health(NODES)?;
-        self.load.start(plan.form, &self.cluster.processes.addresses());
+        self.load.start(plan.form, self.cluster.has_login, &self.cluster.processes.addresses());
         self.await_writes()
     }
 
