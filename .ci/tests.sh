@@ -109,6 +109,9 @@ step_other_languages() {
     need_program chromedriver chromium chromium-driver
     need_program firefox-esr firefox-esr
     need_program haproxy haproxy
+    need_program nginx nginx-light
+    need_program javac default-jdk-headless
+    need_program go golang-go
     need_openapi_tools
     in_pool "$other_languages"
 }

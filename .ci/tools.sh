@@ -3,7 +3,7 @@
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/raft-actor
 python_packages=(etcd3gw==2.8.0 tooz==9.2.0 etcd3-py==0.1.6 'patroni[etcd3]==4.1.5' 'psycopg[binary]')
 openapi_packages=(httpx-sse==0.4.3 openapi-python-client==0.29.1 schemathesis==4.32.5)
-node_packages=(openapi-typescript@7.13.0 typescript@5.9.3)
+node_packages=(openapi-typescript@7.13.0 typescript@5.9.3 express@5.3.0 compression@1.8.2 http-proxy-middleware@3.0.12)
 
 # cached DIRECTORY COMMAND...: fills the directory with the command, unless an earlier run has completed it.
 cached() {
@@ -69,9 +69,11 @@ need_etcd_clients() {
 need_openapi_tools() {
     need_python "${openapi_packages[@]}"
     need_program npm npm
-    local root=$cache/npm-${node_packages[0]}-${node_packages[1]}
+    local root
+    root=$cache/npm-$(cksum <<<"${node_packages[*]}" | cut -d' ' -f1)
     cached "$root" npm install --silent --no-audit --no-fund --prefix "$root" "${node_packages[@]}"
     PATH=${PYTHON%/*}:$root/node_modules/.bin:$PATH
+    export NODE_PATH=$root/node_modules
 }
 
 # need_conda_package NAME VERSION OTHERS...: puts the programs of packages from conda-forge on the path.

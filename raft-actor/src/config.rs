@@ -93,6 +93,14 @@ pub struct Config {
     /// With `Some(false)`, a `Service` closes the routes for writes, sessions and queries that its program
     /// has not opened. The node itself ignores this. Default: None.
     pub client_routes: Option<bool>,
+    /// Let `StrictJson` of a `Service` accept the same JSON as the client routes, with the same errors.
+    /// Default: false.
+    pub uniform_json: bool,
+    /// In a `Service`, large requests wait while the decoded values of others need this much memory. With 0,
+    /// none waits. Default: 0.
+    pub upload_bytes_max: usize,
+    /// Let the ids in an `EventStream` of a `Service` name the history of the cluster. Default: false.
+    pub feed_history: bool,
     /// Let the servers of `raft-net-http` tell systemd when the node has started. Turn it off if the program
     /// does that itself. Default: true.
     pub notify_systemd: bool,
@@ -208,6 +216,9 @@ impl Default for Config {
             drain_period: Duration::ZERO,
             client_batches: true,
             client_routes: None,
+            uniform_json: false,
+            upload_bytes_max: 0,
+            feed_history: false,
             notify_systemd: true,
             backup_holds_outboxes: true,
             idle_timeout: Duration::from_secs(620),

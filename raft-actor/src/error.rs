@@ -55,8 +55,9 @@ pub enum WriteError {
     /// cannot apply yet.
     /// What to do: Upgrade all members, then retry. The leader's status shows the version of each member.
     #[error(
-        "the command needs version {version} of the application, but the cluster still uses version \
-         {in_force}; upgrade all members, then retry"
+        "{} {version} of the application, but the cluster still uses version {in_force}; upgrade all \
+         members, then retry",
+        wording::NOT_YET
     )]
     NotYet {
         /// The version that introduced the command.

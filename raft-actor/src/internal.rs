@@ -11,6 +11,7 @@ pub use crate::{
     node::{
         archive::AppliedEntries,
         creation::{has_begun_with, has_history},
+        feed::FeedHistory,
         survey::{ReplicaContents, StoredReplica},
     },
     sessions::keys::KeyedRequest,

@@ -606,6 +606,13 @@ impl Membership {
         self.genesis
     }
 
+    /// Returns a number for each recorded disk. The genesis alone is the same in two clusters that have
+    /// created themselves from the same settings.
+    pub(crate) fn history_marks(&self) -> Vec<u32> {
+        let disks = self.nodes().map(|node| self.incarnation(node)).filter(|disk| *disk != 0);
+        disks.map(|disk| digest([self.genesis, disk]) as u32).collect()
+    }
+
     /// Computes the genesis of a cluster with these initial voters, from their ids, priorities and witnesses.
     /// Addresses do not count, because the same address can be written in different ways.
     pub fn genesis_of_voters(&self) -> u64 {

@@ -51,7 +51,7 @@ pub(crate) mod archive;
 mod builder;
 pub(crate) mod creation;
 mod database;
-mod feed;
+pub(crate) mod feed;
 pub(crate) mod joining;
 mod keys;
 mod launch;

@@ -16,6 +16,8 @@ mod route;
 mod session;
 mod shard_write;
 mod shards;
+mod unread_forms;
+pub(crate) mod uploads;
 pub(crate) mod whole_floats;
 
 use std::{borrow::Cow, mem, sync::Arc};
@@ -56,7 +58,7 @@ pub use self::{
     shards::ShardApi,
 };
 pub use crate::common::failure::Failure;
-use crate::{Endpoint, RequestGuard, compat, nodes::Nodes};
+use crate::{Endpoint, RequestGuard, common::failure::Refusal, compat, nodes::Nodes};
 
 /// The routes for clients; see the [module](self).
 pub struct Api<S: BatchStateMachine> {
@@ -146,7 +148,7 @@ impl<S: BatchStateMachine> Api<S> {
         mut self,
         check: impl Fn(&HttpRequest, &S::Command) -> Result<(), Failure> + Send + Sync + 'static,
     ) -> Api<S> {
-        self.command_check.add::<_, false>(check);
+        self.command_check.add::<_, false>(move |request, command| Ok(check(request, command)?));
         self
     }
 

@@ -3,9 +3,10 @@
 pub use crate::{
     api::{
         check::CommandCheck,
-        format::from_json_within,
+        format::{JsonRules, complete, incomplete},
         key::{KeyHeader, content_hash, fingerprint, submit_keyed, submit_keyed_to_shard},
         requests::Conversion,
+        uploads::{Upload, Uploads},
         whole_floats::WholeFloats,
     },
     auth::logged_in::LoggedIn,
@@ -15,12 +16,13 @@ pub use crate::{
     },
     common::{
         body_hash::BodyHash,
+        failure::Refusal,
         head::{get_or_head, head_of_stream},
     },
     server::{
         Embedded, OtherServer,
         guard::{
-            body::BodyBytesMax,
+            body::{BodyBytesMax, UniformJson},
             cors::parse_origin,
             login::{Anonymous, FindPattern, Identify, LoginGate, NO_SESSIONS},
             public::PublicPaths,

@@ -1,6 +1,9 @@
 //! Generators and browsers use the example `tickets`. `.ci/run other_languages` installs them.
 
+mod default_clients;
+mod proxies;
 mod python_recipe;
+mod typescript;
 
 use std::{
     collections::BTreeMap,
@@ -44,6 +47,34 @@ fn cluster() -> Processes {
     create_cluster(&nodes, &[]);
     await_health(&nodes);
     nodes
+}
+
+fn start_template(nodes: &mut Processes, node: usize, flags: &[&str]) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_template"));
+    command.args(nodes.node_flags(node, nodes.nodes().count())).args(flags);
+    command.args(["--api-users=ada=ada-token,ada=new-token", "--webhook=stderr", "--deployment=test"]);
+    let certs = nodes.path(&format!("certs/node-{node}"));
+    command.envs(certs.exists().then_some(("RAFT_CERTS", certs)));
+    nodes.spawn(node, command).unwrap();
+}
+
+/// Returns a healthy cluster of the template, and the URL of each node.
+fn template(count: usize, has_tls: bool, flags: &[&str]) -> (Processes, Vec<String>) {
+    let mut nodes = Processes::new(count);
+    let certs = nodes.path("certs").display().to_string();
+    let operator = format!("--certs={certs}/operator");
+    let options = Vec::from_iter(has_tls.then_some(&*operator));
+    if has_tls {
+        let names = ["--node=1=127.0.0.1", "--node=2=127.0.0.1", "--node=3=127.0.0.1"];
+        let new = ["raftctl", "certs", "new", "--cluster=1", &certs].into_iter().chain(names);
+        raftctl::commands::run(new.map(Into::into), &mut Vec::new()).unwrap();
+    }
+    nodes.nodes().for_each(|node| start_template(&mut nodes, node, flags));
+    create_cluster(&nodes, &options);
+    raftctl(&nodes.address(1), &[&options[..], &["health", "--wait", "1m"]].concat()).unwrap();
+    let urls =
+        nodes.addresses().iter().map(|it| format!("http{}://{it}", if has_tls { "s" } else { "" })).collect();
+    (nodes, urls)
 }
 
 /// Runs shell commands in the directory of the cluster. `NODE` is the URL of a node.

@@ -58,7 +58,8 @@ pub(super) async fn open<S: BatchStateMachine>(
     });
     Ok(HttpResponse::Ok()
         .content_type("text/event-stream")
-        .insert_header(("cache-control", "no-cache"))
+        .insert_header(("cache-control", "no-cache, no-transform"))
+        .insert_header(("x-accel-buffering", "no"))
         .streaming(body))
 }
 

@@ -3,7 +3,8 @@
 
 use crate::types::NodeId;
 
-// `Reason::of` in `raft-actor-protocol` parses these five beginnings.
+// `Reason::of` in `raft-actor-protocol` parses these six beginnings.
+pub const NOT_YET: &str = "the command needs version";
 pub const COMMAND_FAILED: &str = "the application has failed on this command";
 pub const QUERY_FAILED: &str = "the application's code for this query has";
 pub const SNAPSHOT_FAILED: &str = "the application's snapshot code has failed";

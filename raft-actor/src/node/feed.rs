@@ -22,8 +22,10 @@ use crate::{
     types::ShardId,
 };
 
+mod history;
 mod source;
 
+pub use history::FeedHistory;
 pub(crate) use source::Fetch;
 use source::Source;
 
@@ -69,7 +71,7 @@ impl FeedEvent<Bytes> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FeedError {
-    /// The reader has missed events: the feed has dropped them, or a restore has discarded its number. It
+    /// The reader has missed events: the feed has dropped them, or its position is from another history. It
     /// continues after the latest event, so read the state again.
     #[error("the reader has fallen behind the feed; read the state again")]
     Behind,
@@ -82,6 +84,7 @@ pub enum FeedError {
 /// Returns the events of a change feed in order, each once. See [`Node::follow`].
 pub struct FeedReader<E> {
     source: Arc<Source>,
+    history: FeedHistory,
     shard: Option<ShardId>,
     /// The number of the last event that the caller has received.
     last: u64,
@@ -133,6 +136,19 @@ impl<E: Serialize + DeserializeOwned> FeedReader<E> {
     pub fn last_number(&self) -> u64 {
         self.last
     }
+
+    /// Returns the same position as a text that also names the history of this cluster. Store this instead of
+    /// the number, because a cluster that is created anew has the same numbers. `follow_from` of a `Service`
+    /// continues after it.
+    pub fn last_id(&self) -> String {
+        self.history.id_of(self.last)
+    }
+
+    /// This is public only for `raft-service`.
+    #[doc(hidden)]
+    pub fn id_in_stream(&self) -> String {
+        if self.history.is_in_streams { self.last_id() } else { self.last.to_string() }
+    }
 }
 
 impl<E> fmt::Debug for FeedReader<E> {
@@ -157,7 +173,7 @@ impl<S: BatchStateMachine> Node<S> {
         after: Option<u64>,
     ) -> Result<FeedReader<E>, ReadError> {
         let fetch = fetch_from(self.cast(), |state| downcast::<S>(state).change_feed());
-        self.0.feeds.follow(&self.0.runtime, None, fetch, after).await
+        self.0.feeds.follow(&self.0.runtime, FeedHistory::of(self), None, fetch, after).await
     }
 }
 
@@ -204,10 +220,15 @@ impl Sources {
     pub(crate) async fn follow<E>(
         &self,
         runtime: &SharedRuntime,
+        history: FeedHistory,
         shard: Option<ShardId>,
         fetch: Fetch,
         after: Option<u64>,
     ) -> Result<FeedReader<E>, ReadError> {
+        if after == Some(history::UNCHECKED) {
+            let reason = "this node does not know its cluster yet; retry, or use another node".to_owned();
+            return Err(ReadError::Unreachable { reason });
+        }
         // This checks the number, so no reader ever waits for one beyond the end of the feed.
         let start = fetch(after, false).await?.after;
         let source = self.source(runtime, shard, fetch, start);
@@ -215,6 +236,7 @@ impl Sources {
             began_at: source.latest().await?,
             purges: source.purges(),
             source,
+            history,
             shard,
             last: after.unwrap_or(start),
             after: start,

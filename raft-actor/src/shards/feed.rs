@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     error::{ReadError, WriteError},
+    node::feed::FeedHistory,
     node::{AnyNode, Consistency, Delivery, FeedEvent, FeedReader, Fetch, Node, Outboxes, Untyped},
     runtime::{BoxFuture, Runtime as _, sleep, timeout},
     sessions::{SessionCommand, built_in::BuiltIn},
@@ -65,7 +66,13 @@ impl<S: Sharded> ShardedNode<S> {
         after: Option<u64>,
     ) -> Result<FeedReader<E>, ReadError> {
         let fetch = fetch_from(self.0.clone(), shard);
-        self.0.map_node.0.feeds.follow(self.0.runtime(), Some(shard), fetch, after).await
+        self.0.map_node.0.feeds.follow(self.0.runtime(), self.feed_history(), Some(shard), fetch, after).await
+    }
+
+    /// This is public only for `raft-service`.
+    #[doc(hidden)]
+    pub fn feed_history(&self) -> FeedHistory {
+        FeedHistory::of(&self.0.map_node)
     }
 
     /// Delivers the outbox of each shard from the leader of its group, like [`Node::deliver`]. Call this

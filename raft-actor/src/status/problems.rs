@@ -58,6 +58,7 @@ problems! {
     CommandsAreUnchecked "commands_are_unchecked",
     SessionsAreShared "sessions_are_shared",
     KeyIsIgnored "key_is_ignored",
+    ConnectionsFull "connections_full",
     UserKeysFull "user_keys_full",
     DeadlinesAreOverdue "deadlines_are_overdue",
     FireIsSlow "fire_is_slow",

@@ -1,6 +1,6 @@
 //! The commands `write` and `query`, which use the application itself.
 
-use std::io::Write;
+use std::{io::Write, path::PathBuf};
 
 use clap::{Arg, ArgMatches, Command};
 use raft_actor_client::{Operator, tokens};
@@ -41,15 +41,18 @@ pub(crate) fn run(
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     let value = |name| flags.get_one::<Value>(name).unwrap_or(&Value::Null);
-    let login = optional_path(flags, "login-file", LOGIN_VARIABLE)?;
-    if let Some(file) = &login {
-        tokens::read(file).map_err(|error| Failure::Refused(error.to_string()))?;
-    }
+    let login = optional_path(flags, "login-file", LOGIN_VARIABLE)?.map(current_token).transpose()?;
     let answer = match (command, login) {
-        ("write", Some(file)) => operator.write_with_login(&file, value("command"))?,
+        ("write", Some(token)) => operator.write_with_login(&token, value("command"))?,
         ("write", None) => operator.write(value("command"))?,
-        (_, Some(file)) => operator.query_with_login(&file, value("query"))?,
+        (_, Some(token)) => operator.query_with_login(&token, value("query"))?,
         (_, None) => operator.query(value("query"))?,
     };
     print_json(&answer, out)
+}
+
+/// A pipe has its token only once, and a file is empty for a moment while its token is refreshed.
+fn current_token(file: PathBuf) -> Result<impl Fn() -> String, Failure> {
+    let first = tokens::read(&file).map_err(|error| Failure::Refused(error.to_string()))?;
+    Ok(move || file.is_file().then(|| tokens::read(&file).ok()).flatten().unwrap_or_else(|| first.clone()))
 }

@@ -44,6 +44,8 @@ impl Browser {
             &directory,
         ];
         let capabilities = json!({
+            // The certificates of a test come from its own CA.
+            "acceptInsecureCerts": true,
             "goog:chromeOptions": { "args": options },
             "goog:loggingPrefs": { "browser": "ALL" },
         });

@@ -8,7 +8,7 @@ use raft_actor::internal;
 
 use crate::reason::Reason;
 
-const PHRASES: [(Reason, &str); 9] = [
+const PHRASES: [(Reason, &str); 10] = [
     (Reason::GroupRequired, "this program has several Raft groups"),
     (Reason::ShardRequired, "each session belongs to one shard"),
     (Reason::GroupNotFound, "none of the nodes that respond runs group"),
@@ -18,6 +18,7 @@ const PHRASES: [(Reason, &str); 9] = [
     (Reason::SnapshotFailed, internal::SNAPSHOT_FAILED),
     (Reason::ApplicationFailed, internal::COMMAND_FAILED),
     (Reason::ApplicationFailed, internal::QUERY_FAILED),
+    (Reason::NotYet, internal::NOT_YET),
 ];
 
 impl Reason {

@@ -30,6 +30,8 @@ pub enum Reason {
     /// The application has panicked or failed on the command or query. This is a bug of the server, so the
     /// request itself may be valid.
     ApplicationFailed,
+    /// The command needs a version that not all members have. A retry succeeds after their upgrade.
+    NotYet,
 }
 
 impl ApiError {
@@ -57,14 +59,26 @@ impl ApiError {
 
     /// Returns the JSON body of the response: this error, and its `reason` if it has one.
     pub fn body(&self) -> impl Serialize {
+        self.body_with(None)
+    }
+
+    /// Does the same with a reason of the application. This is public only for `raft-net-http`.
+    #[doc(hidden)]
+    pub fn body_with(&self, own: Option<&'static str>) -> impl Serialize {
+        #[derive(Serialize)]
+        #[serde(untagged)]
+        enum Name {
+            Own(&'static str),
+            Ours(Reason),
+        }
         #[derive(Serialize)]
         struct Body<'a> {
             #[serde(flatten)]
             error: &'a ApiError,
             #[serde(skip_serializing_if = "Option::is_none")]
-            reason: Option<Reason>,
+            reason: Option<Name>,
         }
-        Body { error: self, reason: Reason::of(&self.message) }
+        Body { error: self, reason: own.map(Name::Own).or_else(|| Reason::of(&self.message).map(Name::Ours)) }
     }
 }
 
@@ -74,7 +88,7 @@ pub(crate) fn replica_not_started(node: NodeId) -> String {
 
 #[cfg(test)]
 mod tests {
-    use raft_actor::error::SnapshotError;
+    use raft_actor::error::{SnapshotError, WriteError};
     use serde_json::json;
 
     use super::*;
@@ -99,6 +113,11 @@ mod tests {
             ),
             ("replica_not_started", replica_not_started(NodeId(12)), "node 12 does not run this group"),
             ("snapshot_unsupported", SnapshotError::Unsupported.to_string(), "this node takes no snapshots"),
+            (
+                "not_yet",
+                WriteError::NotYet { version: 2, in_force: 1 }.to_string(),
+                "the command needs version 2 of",
+            ),
             ("snapshot_busy", SnapshotError::Busy.to_string(), "no snapshot can be taken now"),
             (
                 "snapshot_failed",

@@ -14,7 +14,9 @@ use axum::{
     Extension, Router,
     body::Body,
     extract::{DefaultBodyLimit, MatchedPath, Request},
+    http::StatusCode,
     middleware::{Next, from_fn},
+    response::Response,
 };
 use futures_util::FutureExt;
 use raft_actor::{BatchStateMachine, Sharded};
@@ -23,6 +25,9 @@ use tokio::runtime::Handle;
 use tower_service::Service as _;
 
 use crate::{server_parts::Routes, service::Service, sharded::ShardedService};
+
+/// Bounds the search for the prefix of a nested service.
+const SEGMENTS_MAX: usize = 8;
 
 impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// Does the same as [`Service::serve`] with an axum router, on the same port and with the same
@@ -64,10 +69,22 @@ fn fallback(router: Router, body_bytes_max: usize) -> Routes {
 /// middleware runs.
 fn patterns_of(router: &Router) -> FindPattern {
     let respond = async |pattern: Option<MatchedPath>, _: Request, _: Next| (pattern.map(Extension), ());
-    let router: Router = router.clone().layer(from_fn(respond)).with_state(());
+    let fallback = async || StatusCode::NOT_FOUND;
+    let router: Router = router.clone().layer(from_fn(respond)).fallback(fallback).with_state(());
     Arc::new(move |request| {
-        let probe = Request::builder().method(request.method().as_str()).uri(request.path());
-        let Ok(response) = router.clone().call(probe.body(Body::empty()).ok()?).now_or_never()?;
-        Some(response.extensions().get::<MatchedPath>()?.as_str().to_owned())
+        let probe = |path: &str| {
+            let probe = Request::builder().method(request.method().as_str()).uri(path);
+            router.clone().call(probe.body(Body::empty()).ok()?).now_or_never()?.ok()
+        };
+        let pattern =
+            |response: Response| Some(response.extensions().get::<MatchedPath>()?.as_str().to_owned());
+        let (path, response) = (request.path(), probe(request.path()));
+        if response.as_ref().is_some_and(|it| it.status() == StatusCode::NOT_FOUND) {
+            return None;
+        }
+        // Of a nested service, only the prefix has a pattern. No listed pattern opens the route `*`.
+        let prefixes = path.match_indices('/').skip(1).take(SEGMENTS_MAX).map(|(end, _)| &path[..end]);
+        let prefix = || prefixes.filter_map(|it| pattern(probe(it)?)).last();
+        Some(response.and_then(pattern).or_else(prefix).unwrap_or_else(|| "*".to_owned()))
     })
 }

@@ -25,6 +25,9 @@ pub enum Defaults {
     /// | `client_routes = false` | Only your handlers submit commands, until you call `with_client_routes`. |
     /// | `initial_snapshot = true` | No later build or setting changes the initial state of a cluster. |
     /// | `log_archive = true` | With `backup_to`, `replay` can return to any recent moment. |
+    /// | `uniform_json = true` | `StrictJson` accepts what the client routes accept, and has their errors. |
+    /// | `upload_bytes_max = "64MiB"` | Large requests take turns, so together they can't exhaust the memory. |
+    /// | `feed_history = true` | A reader of an `EventStream` notices a cluster that was created anew. |
     ///
     /// It also makes `export` print whole floats as numbers, as with `--plain-floats`.
     V2,
@@ -40,6 +43,9 @@ impl Defaults {
                 ("client_routes", "false"),
                 ("initial_snapshot", "true"),
                 ("log_archive", "true"),
+                ("uniform_json", "true"),
+                ("upload_bytes_max", "67108864"),
+                ("feed_history", "true"),
             ],
         }
     }

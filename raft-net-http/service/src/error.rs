@@ -8,7 +8,7 @@ use raft_actor_client::{
     ApiError,
     error::{Done, ErrorKind},
 };
-use raft_net_http::api::Failure;
+use raft_net_http::{api::Failure, internal::Refusal};
 
 /// Why a request has failed. If a handler returns it, the client gets the same status and JSON body as from
 /// the routes under `/raft/v1/`.
@@ -19,12 +19,20 @@ pub struct Error {
     failure: Failure,
     /// Whether the application has chosen the message.
     is_own: bool,
+    reason: Option<&'static str>,
 }
 
 impl Error {
     /// Creates an error of your own. The kind determines the HTTP status.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Error {
         ApiError::new(kind, message).into()
+    }
+
+    /// Sets the field `reason` of the response, such as `room_taken`. A client can then tell errors of one kind
+    /// apart without their messages. Avoid the names of [`Reason`](raft_actor_client::Reason).
+    #[must_use]
+    pub fn with_reason(self, reason: &'static str) -> Error {
+        Error { reason: Some(reason), ..self }
     }
 
     /// Returns the kind of the error.
@@ -43,8 +51,11 @@ impl Error {
         self.kind() == ErrorKind::Invalid && !self.is_own
     }
 
-    pub(crate) fn for_client(&self) -> Failure {
-        Failure(ApiError { message: self.message_for_client(), ..self.failure.0.clone() })
+    pub(crate) fn for_client(&self) -> Refusal {
+        Refusal {
+            error: ApiError { message: self.message_for_client(), ..self.failure.0.clone() },
+            reason: self.reason,
+        }
     }
 
     pub(crate) fn message_for_client(&self) -> String {
@@ -66,19 +77,19 @@ impl ResponseError for Error {
     }
 
     fn error_response(&self) -> HttpResponse {
-        self.for_client().error_response()
+        self.for_client().into_response()
     }
 }
 
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Error {
-        Error { failure, is_own: false }
+        Error { failure, is_own: false, reason: None }
     }
 }
 
 impl From<ApiError> for Error {
     fn from(error: ApiError) -> Error {
-        Error { failure: error.into(), is_own: true }
+        Error { failure: error.into(), is_own: true, reason: None }
     }
 }
 

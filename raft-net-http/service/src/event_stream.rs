@@ -13,7 +13,7 @@ use futures_util::{
     StreamExt,
     stream::{self, BoxStream},
 };
-use raft_actor::{FeedError, FeedEvent, FeedReader, ReadError};
+use raft_actor::{FeedError, FeedEvent, FeedReader, ReadError, internal::FeedHistory};
 use raft_actor_client::error::ErrorKind;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, timeout_at};
@@ -34,9 +34,12 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Makes a browser reconnect after a second.
 const RETRY: &str = "retry: 1000\n";
 
-/// The last header keeps nginx from buffering the response.
-pub(crate) const HEADERS: [(&str, &str); 3] =
-    [("content-type", "text/event-stream"), ("cache-control", "no-store"), ("x-accel-buffering", "no")];
+/// A proxy would buffer the events to compress them. The last header also keeps nginx from buffering.
+pub(crate) const HEADERS: [(&str, &str); 3] = [
+    ("content-type", "text/event-stream"),
+    ("cache-control", "no-store, no-transform"),
+    ("x-accel-buffering", "no"),
+];
 
 pub(crate) const LAST_EVENT_ID: &str = "last-event-id";
 
@@ -45,6 +48,10 @@ pub(crate) const LAST_EVENT_ID: &str = "last-event-id";
 /// The number comes from the header `Last-Event-ID`, which a browser sends when it reconnects. Without the
 /// header, it comes from the query parameter `after`. An empty value counts as absent. If the number is
 /// malformed, the request fails before the handler runs.
+///
+/// With the [recommended defaults](crate::Defaults::V2), an id also names the history of its cluster. If that
+/// is another one, the extractor has a number that no feed knows, so the client gets `behind`. Only the
+/// server of the node, or one with [its routes](crate::Service::routes), can check this.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LastEventId(Option<u64>);
 
@@ -54,20 +61,34 @@ impl LastEventId {
         self.0
     }
 
-    pub(crate) fn read(header: Option<&[u8]>, query: &str) -> Result<LastEventId, Error> {
+    pub(crate) fn read<'a>(
+        mut values: impl Iterator<Item = &'a [u8]>,
+        query: &'a str,
+        history: Option<&FeedHistory>,
+    ) -> Result<LastEventId, Error> {
+        let header = values.next();
         let parameter = || query.split('&').find_map(|pair| pair.strip_prefix("after=")).map(str::as_bytes);
         let is_set = |text: &&[u8]| !text.is_empty();
-        let Some(text) = header.filter(is_set).or_else(parameter).filter(is_set) else {
-            return Ok(LastEventId(None));
-        };
-        match str::from_utf8(text).ok().and_then(|text| text.parse().ok()) {
-            Some(number) => Ok(LastEventId(Some(number))),
-            None => Err(Error::new(
-                ErrorKind::Invalid,
-                "the header Last-Event-ID or the parameter `after` is not the number of an event",
-            )),
+        let text = header.filter(is_set).or_else(parameter).unwrap_or_default();
+        match str::from_utf8(text).ok().filter(|_| values.all(|other| Some(other) == header)) {
+            Some("") => Ok(LastEventId(None)),
+            text => {
+                text.and_then(|id| FeedHistory::number_of(history, id)).map(Some).map(LastEventId).ok_or_else(
+                    || {
+                        let message =
+                            "the header Last-Event-ID or the parameter `after` is not the number of an event";
+                        Error::new(ErrorKind::Invalid, message)
+                    },
+                )
+            }
         }
     }
+}
+
+/// Returns the number for a result of [`FeedReader::last_id`].
+pub(crate) fn number_of(history: &FeedHistory, id: &str) -> Result<u64, Error> {
+    let malformed = || Error::new(ErrorKind::Invalid, format!("{id:.100?} is not the id of an event"));
+    FeedHistory::number_of(Some(history), id).ok_or_else(malformed)
 }
 
 impl FromRequest for LastEventId {
@@ -75,8 +96,8 @@ impl FromRequest for LastEventId {
     type Future = Ready<Result<LastEventId, Error>>;
 
     fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
-        let header = request.headers().get(LAST_EVENT_ID).map(|value| value.as_bytes());
-        ready(LastEventId::read(header, request.query_string()))
+        let values = request.headers().get_all(LAST_EVENT_ID).map(|value| value.as_bytes());
+        ready(LastEventId::read(values, request.query_string(), request.app_data()))
     }
 }
 
@@ -84,7 +105,7 @@ impl FromRequest for LastEventId {
 ///
 /// | Type of the message | Data | The client |
 /// |---|---|---|
-/// | `message`, the default | An event as JSON. The `id` is its number | Handles it |
+/// | `message`, the default | An event as JSON. The `id` is its position | Handles it |
 /// | `position` | The current number, at the start, after skipped events, and every 5 s | Notes it |
 /// | `behind` | The number after which the stream continues | Has missed events, and reads the state again |
 /// | `failure` | The reason, as a JSON string. The stream ends | Reconnects, as an `EventSource` does |
@@ -108,9 +129,7 @@ impl EventStream {
         T: Serialize,
     {
         let (first, state) = match reader {
-            Ok(reader) => {
-                (RETRY.to_owned() + &numbered("position", reader.last_number()), Some((reader, select)))
-            }
+            Ok(reader) => (RETRY.to_owned() + &numbered("position", &reader), Some((reader, select))),
             Err(error) => (RETRY.to_owned() + &failure(&error), None),
         };
         let later = stream::unfold(state, |state| async move {
@@ -131,11 +150,11 @@ async fn next_message<E: Serialize + DeserializeOwned, T: Serialize>(
     let mut deadline = Instant::now() + KEEP_ALIVE;
     loop {
         let Ok(next) = timeout_at(deadline, reader.next()).await else {
-            return Ok(numbered("position", reader.last_number()));
+            return Ok(numbered("position", reader));
         };
         let event = match next {
             Ok(event) => event,
-            Err(FeedError::Behind) => return Ok(numbered("behind", reader.last_number())),
+            Err(FeedError::Behind) => return Ok(numbered("behind", reader)),
             Err(error) => return Err(error.into()),
         };
         let number = event.number;
@@ -144,15 +163,19 @@ async fn next_message<E: Serialize + DeserializeOwned, T: Serialize>(
                 reason: format!("cannot write event {number} as JSON: {error}"),
             })?;
             // A `RawValue` can have line breaks between its tokens, which would end the message.
-            return Ok(format!("id: {number}\ndata: {}\n\n", json.replace(['\r', '\n'], " ")));
+            return Ok(format!(
+                "id: {}\ndata: {}\n\n",
+                reader.id_in_stream(),
+                json.replace(['\r', '\n'], " ")
+            ));
         }
         deadline = deadline.min(Instant::now() + SKIP_DELAY);
     }
 }
 
 /// Scripts never see a message without data, and Firefox ignores its id.
-fn numbered(kind: &str, number: u64) -> String {
-    format!("event: {kind}\nid: {number}\ndata: {number}\n\n")
+fn numbered<E: Serialize + DeserializeOwned>(kind: &str, reader: &FeedReader<E>) -> String {
+    format!("event: {kind}\nid: {}\ndata: {}\n\n", reader.id_in_stream(), reader.last_number())
 }
 
 fn failure(error: &Error) -> String {

@@ -79,8 +79,11 @@ impl Login {
     /// includes `HEAD`.
     ///
     /// Spell `pattern` as in the route, with the prefix of its scope or nested router. So `/rooms/{id}` does
-    /// not open the route `/rooms/mine`. A request that reaches a fallback or a nested service of axum is
-    /// anonymous if its path matches a pattern, such as `/assets/{*file}`.
+    /// not open the route `/rooms/mine`. In actix-web, add such a literal route before every route with
+    /// the pattern, also those for other methods.
+    ///
+    /// For a file server, another nested service or the fallback, write a whole path or a wildcard below its
+    /// prefix, such as `/assets/{*file}`. A wildcard opens all that this service has there.
     ///
     /// # Panics
     ///
@@ -149,6 +152,10 @@ impl RequestHeaders {
     /// [`ErrorKind::Unauthenticated`] if the request does not have exactly one such token.
     pub fn bearer(&self) -> Result<&str, Error> {
         match self.get("authorization").and_then(|value| value.split_once(' ')) {
+            Some((_, token)) if token.contains(", ") => Err(Error::new(
+                ErrorKind::Unauthenticated,
+                "the header `Authorization` has several values; send one",
+            )),
             Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") && !token.trim().is_empty() => {
                 Ok(token.trim())
             }

@@ -26,7 +26,8 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// `/raft/v1/write` and `/raft/v1/query`. It replaces the role `client` there, so a caller needs no
     /// certificate, and no certificate passes by it. Handlers get its result as [`Caller`](crate::Caller).
     ///
-    /// Nodes and operators keep their certificates and roles, also on a route of yours that declares a role.
+    /// Nodes and operators keep their certificates and roles, also on a route of yours from `for_everyone`,
+    /// `for_viewers` or `operator_route` in [`raft_net_http::guard`].
     /// Callers get no sessions. Only [`Service::with_write_requests`] and [`Service::with_query_requests`]
     /// open the framework's routes for them.
     ///

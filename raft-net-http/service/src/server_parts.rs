@@ -16,7 +16,7 @@ use std::{
 use actix_web::{HttpResponse, web};
 use raft_actor::{
     Groups, NodeId,
-    internal::ProblemKind,
+    internal::{FeedHistory, ProblemKind},
     node::{AnyNode, ShutdownOutcome},
     runtime::BoxFuture,
 };
@@ -30,7 +30,9 @@ use raft_net_http::{
     Endpoint, Settings,
     api::Failure,
     cannot_start,
-    internal::{CommandCheck, Embedded, FindPattern, OtherServer, PublicPaths},
+    internal::{
+        CommandCheck, Embedded, FindPattern, OtherServer, PublicPaths, UniformJson, Uploads, WholeFloats,
+    },
     run,
     run::Served,
 };
@@ -108,6 +110,8 @@ pub(crate) struct ServerParts {
     pub(crate) closed: &'static [&'static str],
     pub(crate) admin: Admin,
     pub(crate) public: PublicPaths,
+    pub(crate) history: FeedHistory,
+    uploads: Option<Uploads>,
     embedded: Embedded,
     /// Whether any handle of the node has a check or its own client API.
     is_restricted: Arc<AtomicBool>,
@@ -121,6 +125,7 @@ impl ServerParts {
         endpoint: Endpoint,
         api: Routes,
         admin: Admin,
+        history: FeedHistory,
     ) -> ServerParts {
         let (public, embedded) = (PublicPaths::default(), Embedded::new((&settings).into()));
         let command_check = CommandCheck::default();
@@ -128,6 +133,8 @@ impl ServerParts {
         let is_closed: bool = settings.raft.client_routes == Some(false);
         ServerParts {
             closed: if is_closed { &[WRITE_PATH, SESSION_PATH, QUERY_PATH] } else { &[] },
+            uploads: Uploads::new(settings.raft.upload_bytes_max),
+            history,
             nodes,
             settings,
             endpoint,
@@ -234,6 +241,7 @@ impl ServerParts {
 
     /// Adds the routes of the framework to a server of the application.
     pub(crate) fn embed(&self, app: &mut web::ServiceConfig) {
+        self.add_data(app);
         self.embedded.mount(app, &self.nodes, &self.endpoint, |scope| self.mount_framework(scope));
     }
 
@@ -247,6 +255,17 @@ impl ServerParts {
         })
     }
 
+    /// Adds what the extractors need.
+    fn add_data(&self, app: &mut web::ServiceConfig) {
+        app.app_data(self.history.clone());
+        if let Some(uploads) = &self.uploads {
+            app.app_data(uploads.clone());
+        }
+        if self.settings.raft.uniform_json {
+            app.app_data(UniformJson).app_data(WholeFloats);
+        }
+    }
+
     fn mount_framework(&self, app: &mut web::ServiceConfig) {
         let distrusts_callers = self.is_restricted.load(Ordering::Relaxed) || !self.public.is_empty();
         let has_login: bool = self.callers.login.is_some();
@@ -257,6 +276,7 @@ impl ServerParts {
                            `routes`.";
             self.endpoint.warn(ProblemKind::CommandsAreUnchecked, message);
         }
+        self.add_data(app);
         self.command_check.install(app);
         match &self.own_api {
             // An application's routes must not hide the admin routes. Those of `ShardApi` replace some.

@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc};
 
 use raft_actor::{
     BatchStateMachine, ClusterTime, Consistency, FeedEvent, FeedReader, Node, Queries, SerdeMachine,
-    Sessions, StateMachineError, sessions::SessionCommand, status::Alarm,
+    Sessions, StateMachineError, internal::FeedHistory, sessions::SessionCommand, status::Alarm,
 };
 use raft_actor_admin::{Admin, prometheus_client::registry::Registry};
 use raft_actor_client::error::Done;
@@ -13,6 +13,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     error::Error,
+    event_stream::number_of,
     idempotency_key::IdempotencyKey,
     leading::Leading,
     server_parts::{Nodes, Routes, ServerParts},
@@ -42,7 +43,7 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
         let api = routes_of(Api::without_queries(&node, &endpoint), &settings);
         let admin: Admin = Admin::new(&node, &endpoint).with_guard(settings.admin_guard());
         let nodes = Nodes::Single((&node).into());
-        let server = ServerParts::new(nodes, settings, endpoint, api, admin);
+        let server = ServerParts::new(nodes, settings, endpoint, api, admin, FeedHistory::of(&node));
         Service { node, state, server: Arc::new(server) }
     }
 
@@ -192,6 +193,19 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
         after: Option<u64>,
     ) -> Result<FeedReader<E>, Error> {
         Ok(self.node.follow(after).await?)
+    }
+
+    /// Does the same as [`Service::follow`] after a stored [`FeedReader::last_id`]. If that is from another
+    /// history, such as a cluster that was deleted, the reader gets [`Behind`](crate::FeedError::Behind).
+    ///
+    /// # Errors
+    ///
+    /// The same as [`Service::follow`], or the id is malformed.
+    pub async fn follow_from<E: Serialize + DeserializeOwned>(
+        &self,
+        id: &str,
+    ) -> Result<FeedReader<E>, Error> {
+        self.follow(Some(number_of(&self.server.history, id)?)).await
     }
 
     /// Delivers each event of a named outbox from the leader, at least once and in order. Call this on every

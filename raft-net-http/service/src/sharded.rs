@@ -15,6 +15,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     error::Error,
+    event_stream::number_of,
     idempotency_key::IdempotencyKey,
     server_parts::{Nodes, Routes, ServerParts},
     session::Session,
@@ -46,7 +47,7 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
         let admin: Admin = Admin::for_groups(&groups, &endpoint).with_guard(settings.admin_guard());
         let api: Routes = Arc::new(move |app| api.routes()(app));
         let nodes = Nodes::Sharded(groups.clone());
-        let server = ServerParts::new(nodes, settings, endpoint, api, admin);
+        let server = ServerParts::new(nodes, settings, endpoint, api, admin, node.feed_history());
         ShardedService { node, groups, server: Arc::new(server), state: PhantomData }
     }
 
@@ -171,6 +172,20 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
     ) -> Result<FeedReader<E>, Error> {
         let shard = shard_of(routing_key, self.node.shard_count().await?);
         Ok(self.node.follow(shard, after).await?)
+    }
+
+    /// Does the same as [`Service::follow_from`](crate::Service::follow_from) for the shard with this routing
+    /// key.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`ShardedService::follow`], or the id is malformed.
+    pub async fn follow_from<E: Serialize + DeserializeOwned>(
+        &self,
+        routing_key: &[u8],
+        id: &str,
+    ) -> Result<FeedReader<E>, Error> {
+        self.follow(routing_key, Some(number_of(&self.server.history, id)?)).await
     }
 
     /// Delivers each event of a named outbox at least once, in order within its shard. Call this on every

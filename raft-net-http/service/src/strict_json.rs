@@ -4,7 +4,10 @@ use std::pin::Pin;
 
 use actix_web::{FromRequest, HttpRequest, dev::Payload, web::Bytes};
 use raft_actor_client::error::ErrorKind;
-use raft_net_http::internal::{BodyHash, from_json_within};
+use raft_net_http::{
+    api::Failure,
+    internal::{BodyHash, JsonRules, UniformJson, Upload, complete},
+};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::error::Error;
@@ -16,6 +19,9 @@ use crate::error::Error;
 ///
 /// A web page of another origin must declare the body as JSON, which needs a CORS preflight. Other clients
 /// may omit the content type. In an `Option` of actix-web, a refused body is `None`, as with `Json`.
+///
+/// With the [recommended defaults](crate::Defaults::V2), it also accepts a byte order mark and `2.0` for an
+/// integer, each of its errors is JSON, and large bodies share a memory budget.
 #[derive(Clone, Copy, Debug)]
 pub struct StrictJson<T>(pub T);
 
@@ -26,13 +32,23 @@ impl<T: Serialize + DeserializeOwned + 'static> FromRequest for StrictJson<T> {
     fn from_request(request: &HttpRequest, payload: &mut Payload) -> Self::Future {
         let checked = refuse_foreign_form(&|name| request.headers().get(name).map(|it| it.as_bytes()));
         BodyHash::watch(request, payload);
-        let (body, setting) = (Bytes::from_request(request, payload), request.app_data().copied());
+        let (body, encoding) =
+            (Bytes::from_request(request, payload), request.headers().get(ENCODING).cloned());
+        let is_uniform = request.app_data::<UniformJson>().is_some();
+        let rules = JsonRules {
+            body_bytes_max: request.app_data().copied(),
+            is_uniform,
+            upload: Upload::of(request),
+        };
         Box::pin(async move {
             checked?;
-            Ok(StrictJson(from_json_within(setting, &body.await?)?))
+            let body = if is_uniform { complete(body.await).map_err(Failure)? } else { body.await? };
+            Ok(StrictJson(rules.read(&body, encoding.as_ref().map(|it| it.as_bytes())).await?))
         })
     }
 }
+
+pub(crate) const ENCODING: &str = "content-encoding";
 
 /// Fails for what a page of another origin can send without a preflight, but with the user's cookies.
 pub(crate) fn refuse_foreign_form<'a>(header: &dyn Fn(&str) -> Option<&'a [u8]>) -> Result<(), Error> {

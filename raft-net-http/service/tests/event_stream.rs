@@ -80,7 +80,7 @@ impl Messages {
         let response = request.call().unwrap();
         assert_eq!(response.status(), 200);
         assert_eq!(response.headers()["content-type"], "text/event-stream");
-        assert_eq!(response.headers()["cache-control"], "no-store");
+        assert_eq!(response.headers()["cache-control"], "no-store, no-transform");
         let body: Box<dyn BufRead> = Box::new(BufReader::new(response.into_body().into_reader()));
         let mut messages = Messages(body.lines());
         assert_eq!(messages.block(), format!("retry: 1000\n{}", position(begins)));

@@ -18,9 +18,15 @@ use std::{
 use futures_util::{Stream, stream};
 use raft_service::{
     Caller, Error, ErrorKind, Login, Service, Settings, ShardedService,
-    actix_web::HttpResponse,
+    actix_web::{
+        HttpResponse,
+        dev::{AppService, HttpServiceFactory, ResourceDef, ServiceRequest, fn_service},
+    },
     axum::{Router, body::Body, routing},
-    raft_net_http::{RequestGuard, guard::for_viewers},
+    raft_net_http::{
+        RequestGuard,
+        guard::{for_everyone, for_viewers},
+    },
     store,
     testing::Cluster,
     web,
@@ -60,7 +66,7 @@ fn login(has_expired: Arc<AtomicBool>) -> Login {
             _ => Err(Error::new(ErrorKind::Unauthenticated, "the token is unknown")),
         }
     });
-    let open = ["/api/rooms/{id}", "/assets/{*file}"];
+    let open = ["/api/rooms/{id}", "/assets/{*file}", "/nested/{id}"];
     open.into_iter()
         .fold(login, |login, it| login.with_anonymous("GET", it))
         .with_origins(["https://app.example"])
@@ -81,11 +87,23 @@ fn ticks() -> impl Stream<Item = Result<web::Bytes, Infallible>> {
     })
 }
 
+/// Responds to all paths below a prefix, as the crate actix-files does.
+struct Files(&'static str);
+
+impl HttpServiceFactory for Files {
+    fn register(self, app: &mut AppService) {
+        let respond = fn_service(async |it: ServiceRequest| Ok(it.into_response(HttpResponse::Ok())));
+        app.register_service(ResourceDef::root_prefix(self.0), None, respond, None);
+    }
+}
+
 fn actix_routes(app: &mut web::ServiceConfig) {
     let rooms = web::scope("/api")
         .service(web::resource("/rooms/mine").get(async || "mine"))
         .service(web::resource("/rooms/{id}").get(async || "room").head(async || "").post(async || "booked"));
     app.service(rooms)
+        .service(Files("/assets"))
+        .service(for_everyone(web::resource("/health").get(async || "health")))
         .route("/me", web::get().to(me))
         .route("/fail", web::get().to(fail))
         .route("/ticks", web::get().to(async || HttpResponse::Ok().streaming(ticks())))
@@ -101,6 +119,8 @@ fn router() -> Router {
     Router::new()
         .nest("/api", rooms)
         .nest_service("/assets", routing::any(async || "fallback"))
+        .nest_service("/nested", Router::new().route("/mine", routing::get(async || "mine")))
+        .nest("/inner", Router::new().fallback(async || "inner"))
         .route("/me", routing::get(me))
         .route("/fail", routing::get(fail))
         .route("/ticks", routing::get(async || Body::from_stream(ticks())))

@@ -6,6 +6,7 @@ mod board;
 mod browser;
 mod defaults;
 mod divergence;
+mod edge;
 mod embedding;
 mod event_stream;
 mod frameworks;

@@ -25,10 +25,10 @@ use raft_actor_protocol::{
 use tokio::sync::mpsc;
 
 use super::{
-    Answer, Body, Budget, Failure, KeyHeader,
+    Answer, Body, Budget, KeyHeader, Refusal,
     call::{Call, Operation, Replied, Reply},
     format::{Format, complete},
-    invalid,
+    invalid, unread_forms,
 };
 use crate::{
     common::media::JSON_LINES,
@@ -98,7 +98,7 @@ pub(super) async fn serve(
         return Err(invalid(format!("a batch can't have the header {name}; set it in each item")).into());
     }
     let body = complete(body)?;
-    let (budget, key) = (Budget::of(&request, body.len()), KeyHeader::of(&request));
+    let (budget, key) = (Budget::reserved_for(&request, body.len()).await?, KeyHeader::of(&request));
     let start = |(index, item): (usize, Item)| {
         let request = request.clone();
         let call = |head| Call {
@@ -110,15 +110,24 @@ pub(super) async fn serve(
         };
         let running = item.map(|(head, body)| operation(call(head), Ok(body)));
         AssertUnwindSafe(async { running?.await }).catch_unwind().map(move |caught| {
-            (index, caught.unwrap_or_else(|it| Err(report_panic(request.method(), request.path(), &*it))))
+            (
+                index,
+                caught.unwrap_or_else(|it| Err(report_panic(request.method(), request.path(), &*it).into())),
+            )
         })
     };
-    let items = split(format, body, limits.items)?;
+    let items = split(format, body.clone(), limits.items);
+    if !items.as_ref().is_ok_and(|items| items.first().is_none_or(Result::is_ok)) {
+        // A later line can be malformed by itself.
+        let first_line = body.split(|byte| *byte == b'\n').next().unwrap_or_default();
+        unread_forms::check(&request, format, first_line)?;
+    }
+    let items = items?;
     let allowance = Allowance::new(PRODUCED_BYTES_MAX);
     let spent = allowance.clone();
     let finish = move |(index, result): (usize, Replied)| match result {
         Ok(reply) => (index, admit(reply, &mut limits.result_bytes)),
-        Err(Failure(error)) if spent.has_refused() => (index, Err((limits.explain)(error).into())),
+        Err(Refusal { error, .. }) if spent.has_refused() => (index, Err((limits.explain)(error).into())),
         failed => (index, failed),
     };
     let mut running = FuturesUnordered::from_iter(items.into_iter().enumerate().map(start)).map(finish);
@@ -143,8 +152,8 @@ pub(super) async fn serve(
         }
     });
     let rest = stream::poll_fn(move |task| chunks.poll_recv(task));
-    // Otherwise, nginx holds results back until the slowest one is ready.
-    response.insert_header(("x-accel-buffering", "no"));
+    // Otherwise, a proxy holds results back until the slowest one is ready.
+    response.insert_header(("x-accel-buffering", "no")).insert_header(("cache-control", "no-transform"));
     Ok(response.streaming(stream::iter([first]).chain(rest).map(Ok::<_, Infallible>)))
 }
 
@@ -199,7 +208,9 @@ fn append(format: Format, chunk: &mut Vec<u8>, (index, result): (usize, Replied)
     let is_error = result.is_err();
     let (content, leader) = match result {
         Ok(Reply { body, leader }) => (body, leader.map(|leader| leader.0)),
-        Err(Failure(error)) => (serde_json::to_vec(&error.body()).unwrap_or_default(), None),
+        Err(Refusal { error, reason }) => {
+            (serde_json::to_vec(&error.body_with(reason)).unwrap_or_default(), None)
+        }
     };
     let head = ResultHead { index, is_error, leader };
     match format {

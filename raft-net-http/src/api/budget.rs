@@ -11,12 +11,12 @@ use raft_actor_protocol::{ApiError, error::ErrorKind};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 
 use self::metered::Metered;
-use super::Failure;
+use super::{Failure, uploads::Upload};
 use crate::server::guard::BodyBytesMax;
 
 /// The values of a request may need this multiple of `body_bytes_max`. A list of small objects, such as
 /// `{"x":1,"y":2}`, grows almost as much in a `serde_json::Value`.
-const GROWTH_MAX: usize = 64;
+pub(super) const GROWTH_MAX: usize = 64;
 
 /// A small `body_bytes_max` does not lower the budget below this.
 const BYTES_MIN: usize = 64 << 20;
@@ -29,25 +29,40 @@ const DEPTH_MAX: usize = 256;
 pub(super) struct Budget {
     left: Rc<Cell<usize>>,
     follows_setting: bool,
+    upload: Option<Upload>,
 }
 
 impl Budget {
     pub(super) fn of(request: &HttpRequest, body_bytes: usize) -> Budget {
-        Budget::new(request.app_data().copied(), body_bytes)
+        Budget::new(request.app_data().copied(), body_bytes, None)
     }
 
-    pub(super) fn new(setting: Option<BodyBytesMax>, body_bytes: usize) -> Budget {
+    /// Also waits until the node has memory for the request.
+    pub(super) async fn reserved_for(request: &HttpRequest, body_bytes: usize) -> Result<Budget, ApiError> {
+        let upload = Upload::is_needed(body_bytes).then(|| Upload::of(request)).flatten();
+        if let Some(upload) = &upload {
+            // The box keeps the future of a small request small.
+            Box::pin(upload.reserve(body_bytes)).await?;
+        }
+        Ok(Budget::new(request.app_data().copied(), body_bytes, upload))
+    }
+
+    pub(super) fn new(setting: Option<BodyBytesMax>, body_bytes: usize, upload: Option<Upload>) -> Budget {
         // An application can give a route a higher limit for bodies, which only the body reveals.
         let largest_body = setting.unwrap_or(BodyBytesMax::DEFAULT).0.max(body_bytes);
         let bytes = largest_body.saturating_mul(GROWTH_MAX).max(BYTES_MIN);
-        Budget { left: Rc::new(Cell::new(bytes)), follows_setting: setting.is_some() }
+        Budget { left: Rc::new(Cell::new(bytes)), follows_setting: setting.is_some(), upload }
     }
 
     /// Runs `decode`, which decodes a [`Limited`] value once or several times.
-    pub(super) fn spend_on<T>(&self, decode: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
+    pub(super) fn spend_on<T>(
+        &self,
+        body_bytes: usize,
+        decode: impl FnOnce() -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
         self.begin();
         let decoded = decode();
-        self.end().and(decoded)
+        self.end(body_bytes).and(decoded)
     }
 
     fn begin(&self) {
@@ -60,13 +75,14 @@ impl Budget {
         });
     }
 
-    fn end(&self) -> Result<(), Failure> {
+    fn end(&self, body_bytes: usize) -> Result<(), Failure> {
         let (left, (spent, excess)) = (
             self.left.get(),
             METER.with(|meter| (meter.spent.get().max(meter.spent_max.get()), meter.excess.get())),
         );
         // A refused item leaves half to the others. So it does not fail them, and the work stays limited.
         self.left.set(left - spent.min(if excess.is_some() { left / 2 } else { left }));
+        self.upload.iter().for_each(|upload| upload.settle(body_bytes, left - self.left.get()));
         let remedy = if self.follows_setting { ", or raise `body_bytes_max` on every node" } else { "" };
         let error = match excess {
             None => return Ok(()),

@@ -21,7 +21,7 @@ use raft_actor_protocol::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Body, Budget, Failure, Format, KeyHeader, SessionHeaders, WholeFloats, check,
+    Body, Budget, Failure, Format, KeyHeader, Refusal, SessionHeaders, WholeFloats, check,
     format::complete,
     header, invalid,
     requests::{QueryRequests, WriteRequests},
@@ -46,7 +46,7 @@ impl Call {
         &self,
         config: &Config,
         body: Body,
-    ) -> Result<(Option<KeyedRequest>, S::Command, Bytes), Failure> {
+    ) -> Result<(Option<KeyedRequest>, S::Command, Bytes), Refusal> {
         let write = match self.request.app_data::<WriteRequests<S::Command>>() {
             Some(WriteRequests(convert)) => {
                 let (caller, key, body) = (LoggedIn::of(&self.request)?, self.own_key()?, complete(body)?);
@@ -63,10 +63,10 @@ impl Call {
         check::admit(&self.request, &write.1).map(|()| write)
     }
 
-    pub(super) fn query<S: Queries>(&self, body: Body) -> Result<S::Query, Failure> {
+    pub(super) fn query<S: Queries>(&self, body: Body) -> Result<S::Query, Refusal> {
         match self.request.app_data::<QueryRequests<S::Query>>() {
             Some(QueryRequests(convert)) => convert(self, &LoggedIn::of(&self.request)?, body),
-            None => self.decode::<S, _>(body),
+            None => Ok(self.decode::<S, _>(body)?),
         }
     }
 
@@ -85,7 +85,9 @@ impl Call {
         let is_lenient =
             matches!(self.format, Format::Json) && self.request.app_data::<WholeFloats>().is_some();
         let (body, read) = (complete(body)?, |body: &[u8]| self.format.read_for::<S, T>(body));
-        self.budget.spend_on(|| if is_lenient { whole_floats::decode(&body, &read) } else { read(&body) })
+        self.budget.spend_on(body.len(), || {
+            if is_lenient { whole_floats::decode(&body, &read) } else { read(&body) }
+        })
     }
 
     /// Identifies a request to `/raft/v1/write` by its key and its bytes.
@@ -150,7 +152,7 @@ impl Reply {
     }
 }
 
-pub(super) type Replied = Result<Reply, Failure>;
+pub(super) type Replied = Result<Reply, Refusal>;
 
 pub(super) type Operation = Arc<dyn Fn(Call, Body) -> LocalBoxFuture<'static, Replied> + Send + Sync>;
 
@@ -162,9 +164,11 @@ pub(super) fn operation<T: Clone + Send + Sync + 'static, F: Future<Output = Rep
     Arc::new(move |call, body| {
         let has_login = call.request.extensions().contains::<LoggedIn>();
         // The text of a panic can contain the data of other callers.
-        Box::pin(serve(shared.clone(), call, body).map_err(move |Failure(error)| match has_login {
-            true => Failure(ApiError { message: without_panic_text(&error.message), ..error }),
-            false => Failure(error),
+        Box::pin(serve(shared.clone(), call, body).map_err(move |mut refusal| {
+            if has_login {
+                refusal.error.message = without_panic_text(&refusal.error.message);
+            }
+            refusal
         }))
     })
 }

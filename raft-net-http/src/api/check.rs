@@ -3,11 +3,10 @@
 use std::{any::Any, marker::PhantomData, sync::Arc};
 
 use actix_web::{HttpRequest, web};
-use raft_actor_protocol::{ApiError, error::Done};
 
-use super::Failure;
+use super::Refusal;
 
-type Check = Arc<dyn Fn(&HttpRequest, &dyn Any) -> Result<(), Failure> + Send + Sync>;
+type Check = Arc<dyn Fn(&HttpRequest, &dyn Any) -> Result<(), Refusal> + Send + Sync>;
 
 /// It is application data, so that the checks of a `Service` also cover an `Api` in its own routes. They have
 /// another type than those of that `Api`, which would otherwise replace them.
@@ -24,7 +23,7 @@ pub struct CommandCheck {
 impl CommandCheck {
     pub fn add<C: 'static, const OF_SERVICE: bool>(
         &mut self,
-        check: impl Fn(&HttpRequest, &C) -> Result<(), Failure> + Send + Sync + 'static,
+        check: impl Fn(&HttpRequest, &C) -> Result<(), Refusal> + Send + Sync + 'static,
     ) {
         self.checks.push(Arc::new(move |request, command| {
             check(request, command.downcast_ref().expect("`admit` finds the checks by the type"))
@@ -44,10 +43,10 @@ impl CommandCheck {
 }
 
 /// Fails if the application refuses a command.
-pub(super) fn admit<C: 'static>(request: &HttpRequest, command: &C) -> Result<(), Failure> {
+pub(super) fn admit<C: 'static>(request: &HttpRequest, command: &C) -> Result<(), Refusal> {
     let of_service = request.app_data::<Installed<C, true>>().map(|it| &it.0);
     let of_api = request.app_data::<Installed<C, false>>().map(|it| &it.0);
     let checked =
         of_service.into_iter().chain(of_api).flatten().try_for_each(|check| check(request, command));
-    checked.map_err(|Failure(error)| Failure(ApiError { done: Done::No, ..error }))
+    checked.map_err(Refusal::not_done)
 }

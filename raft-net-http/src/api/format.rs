@@ -20,8 +20,14 @@ use super::{
     budget::{Budget, Limited},
     invalid,
     json_fields::{self, wrong_value::explain},
+    unread_forms,
+    uploads::Upload,
+    whole_floats,
 };
-use crate::{common::media::JSON_LINES, server::guard::BodyBytesMax};
+use crate::{
+    common::media::{BYTE_ORDER_MARK, JSON_LINES},
+    server::guard::BodyBytesMax,
+};
 
 #[derive(Clone, Copy)]
 pub(super) enum Format {
@@ -65,7 +71,8 @@ impl Format {
         body: Body,
     ) -> Result<T, Failure> {
         let body = complete(body)?;
-        Budget::of(request, body.len()).spend_on(|| self.read(&body))
+        let decoded = Budget::of(request, body.len()).spend_on(body.len(), || self.read(&body));
+        decoded.or_else(|failure| unread_forms::check(request, self, &body).and(Err(failure)))
     }
 
     fn read<T: Serialize + DeserializeOwned>(self, body: &[u8]) -> Result<T, Failure> {
@@ -114,16 +121,46 @@ impl Format {
 /// The body is not a `T`, or has a field that `T` would ignore and whose value is not null. Or its values
 /// would need more than 128 MiB of memory, and more than 64 times its size.
 pub fn from_json<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
-    from_json_within(None, body)
+    JsonRules::default().decode(body, None)
 }
 
-/// Does the same as [`from_json`], with the memory budget of a server. This function is public only for
+/// How a server decodes the JSON for a handler of the application. This type is public only for
 /// `raft-service`.
-pub fn from_json_within<T: Serialize + DeserializeOwned>(
-    setting: Option<BodyBytesMax>,
-    body: &[u8],
-) -> Result<T, Failure> {
-    Budget::new(setting, body.len()).spend_on(|| strict_json(body))
+#[derive(Default)]
+#[allow(missing_docs, reason = "the type is no part of the stable API")]
+pub struct JsonRules {
+    pub body_bytes_max: Option<BodyBytesMax>,
+    /// The setting `uniform_json`.
+    pub is_uniform: bool,
+    pub upload: Option<Upload>,
+}
+
+impl JsonRules {
+    /// Waits for memory, and decodes a body. `encoding` is its header `Content-Encoding`.
+    pub async fn read<T: Serialize + DeserializeOwned>(
+        self,
+        body: &[u8],
+        encoding: Option<&[u8]>,
+    ) -> Result<T, Failure> {
+        if let Some(upload) = &self.upload {
+            upload.reserve(body.len()).await?;
+        }
+        self.decode(body, encoding)
+    }
+
+    fn decode<T: Serialize + DeserializeOwned>(
+        self,
+        body: &[u8],
+        encoding: Option<&[u8]>,
+    ) -> Result<T, Failure> {
+        let budget = Budget::new(self.body_bytes_max, body.len(), self.upload);
+        let json = body.strip_prefix(BYTE_ORDER_MARK).filter(|_| self.is_uniform).unwrap_or(body);
+        let decoded = budget.spend_on(body.len(), || match self.is_uniform {
+            true => whole_floats::decode(json, &strict_json),
+            false => strict_json(json),
+        });
+        decoded.or_else(|failure| unread_forms::check_body(encoding, Format::Json, json).and(Err(failure)))
+    }
 }
 
 fn strict_json<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
@@ -136,18 +173,26 @@ fn strict_json<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<T, Failur
     Err(invalid(message).into())
 }
 
-pub(super) fn complete(body: Body) -> Result<Bytes, ApiError> {
-    body.map_err(|error| match error.as_response_error().status_code() {
-        StatusCode::PAYLOAD_TOO_LARGE => {
-            let message = "the request is too large; split it, or raise `body_bytes_max` on every node";
-            ApiError::new(ErrorKind::TooLarge, message)
-        }
-        _ => invalid(format!("the request is incomplete: {error}")),
+/// Returns the body, or the error of our routes. This function is public only for `raft-service`.
+pub fn complete(body: Body) -> Result<Bytes, ApiError> {
+    body.map_err(|error| {
+        incomplete(error.as_response_error().status_code() == StatusCode::PAYLOAD_TOO_LARGE, &error)
     })
 }
 
-fn unreadable(cause: &dyn fmt::Display) -> Failure {
-    invalid(format!("cannot read the request: {cause}")).into()
+/// Returns the error for a body that has not arrived. This function is public only for `raft-service`.
+pub fn incomplete(is_too_large: bool, cause: &dyn fmt::Display) -> ApiError {
+    let message = "the request is too large; split it, or raise `body_bytes_max` on every node";
+    match is_too_large {
+        true => ApiError::new(ErrorKind::TooLarge, message),
+        false => invalid(format!("the request is incomplete: {cause}")),
+    }
+}
+
+pub(super) const UNREADABLE: &str = "cannot read the request";
+
+pub(super) fn unreadable(cause: &dyn fmt::Display) -> Failure {
+    invalid(format!("{UNREADABLE}: {cause}")).into()
 }
 
 impl fmt::Display for Format {

@@ -30,7 +30,7 @@ impl KeyHeader {
         if values.next().is_some() {
             return Err(invalid("the request has the header Idempotency-Key twice; send one"));
         }
-        let key = match value {
+        let key = match without_repetitions(value) {
             [b'"', quoted @ .., b'"'] => unescape(quoted),
             [b'"', ..] => None,
             plain => Some(plain.to_vec()),
@@ -82,6 +82,16 @@ impl KeyHeader {
         let hash = u64::from_be_bytes(prefix(&Sha256::digest(body)));
         self.request(None, hash.rotate_right(16))
     }
+}
+
+/// `fetch` joins the values of a header that a retry appends again. The shortest part counts, so a key that
+/// has a comma itself gives the same result in each attempt.
+fn without_repetitions(value: &[u8]) -> &[u8] {
+    // Quotes and their escapes can double a key.
+    let mut ends = (1..value.len().min(2 * KEY_CHARS_MAX + 3)).filter(|end| value[*end..].starts_with(b", "));
+    let is_period =
+        |end: &usize| (value.len() + 2).is_multiple_of(end + 2) && value.starts_with(&value[end + 2..]);
+    ends.find(is_period).map_or(value, |end| &value[..end])
 }
 
 fn prefix<const N: usize>(hash: &[u8]) -> [u8; N] {

@@ -7,13 +7,12 @@ use std::{
 
 use actix_web::web;
 use raft_actor::{BatchStateMachine, Queries};
-use raft_actor_protocol::{ApiError, error::Done};
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Body, Call, Failure, key::fingerprint};
+use super::{Body, Call, Refusal, key::fingerprint};
 use crate::auth::logged_in::LoggedIn;
 
-type Convert<T> = Arc<dyn Fn(&Call, &LoggedIn, Body) -> Result<T, Failure> + Send + Sync>;
+type Convert<T> = Arc<dyn Fn(&Call, &LoggedIn, Body) -> Result<T, Refusal> + Send + Sync>;
 
 /// Application data. It returns a command, and the fingerprint of its request.
 pub(super) struct WriteRequests<C>(pub(super) Convert<(C, u64)>);
@@ -33,22 +32,22 @@ pub struct Conversion {
 #[allow(missing_docs, reason = "the type is no part of the stable API")]
 impl Conversion {
     pub fn of_writes<S: BatchStateMachine, C: Any + Clone, R: Serialize + DeserializeOwned + 'static>(
-        convert: impl Fn(C, R) -> Result<S::Command, Failure> + Send + Sync + 'static,
+        convert: impl Fn(C, R) -> Result<S::Command, Refusal> + Send + Sync + 'static,
     ) -> Conversion {
         let convert: Convert<(S::Command, u64)> = Arc::new(move |call, caller, body| {
             let request = call.decode::<S, R>(body)?;
             // The command can differ in a retry, for example by the rights of the caller.
             let content = fingerprint(&request)?;
-            Ok((convert(caller.caller()?, request).map_err(not_done)?, content))
+            Ok((convert(caller.caller()?, request).map_err(Refusal::not_done)?, content))
         });
         Conversion::new::<C, R>(move |app| _ = app.app_data(WriteRequests(convert.clone())))
     }
 
     pub fn of_queries<S: Queries, C: Any + Clone, R: Serialize + DeserializeOwned + 'static>(
-        convert: impl Fn(C, R) -> Result<S::Query, Failure> + Send + Sync + 'static,
+        convert: impl Fn(C, R) -> Result<S::Query, Refusal> + Send + Sync + 'static,
     ) -> Conversion {
         let convert: Convert<S::Query> = Arc::new(move |call, caller, body| {
-            convert(caller.caller()?, call.decode::<S, R>(body)?).map_err(not_done)
+            convert(caller.caller()?, call.decode::<S, R>(body)?).map_err(Refusal::not_done)
         });
         Conversion::new::<C, R>(move |app| _ = app.app_data(QueryRequests(convert.clone())))
     }
@@ -57,8 +56,4 @@ impl Conversion {
         let caller = (TypeId::of::<C>(), type_name::<C>());
         Conversion { caller, request: TypeId::of::<R>(), install: Arc::new(install) }
     }
-}
-
-fn not_done(Failure(error): Failure) -> Failure {
-    Failure(ApiError { done: Done::No, ..error })
 }

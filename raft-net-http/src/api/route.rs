@@ -23,7 +23,9 @@ use raft_actor_protocol::{
 use super::{
     Answer, Body, Budget, Failure, Format, KeyHeader, batch,
     call::{Call, Operation},
-    check_cluster, query_answer,
+    check_cluster,
+    format::UNREADABLE,
+    query_answer, unread_forms,
 };
 use crate::{RequestGuard, common::head::get_or_head};
 
@@ -137,9 +139,17 @@ async fn serve(
             return Box::pin(batch::serve(operation, limits, format, request, body)).await;
         }
     };
-    let budget = Budget::of(&request, body.as_ref().map_or(0, web::Bytes::len));
-    let key = KeyHeader::of(&request);
-    Ok(operation(Call { request, format, item: None, budget, key }, body).await?.into_response(format))
+    let bytes = body.as_ref().cloned().unwrap_or_default();
+    let (budget, key) = (Budget::reserved_for(&request, bytes.len()).await?, KeyHeader::of(&request));
+    let call = Call { request: request.clone(), format, item: None, budget, key };
+    match operation(call, body).await {
+        Ok(reply) => Ok(reply.into_response(format)),
+        Err(refusal) if refusal.error.message.starts_with(UNREADABLE) => {
+            unread_forms::check(&request, format, &bytes)?;
+            Ok(refusal.into_response())
+        }
+        Err(refusal) => Ok(refusal.into_response()),
+    }
 }
 
 fn without_body(route: Route, handler: Handler) -> Route {

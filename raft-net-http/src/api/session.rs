@@ -197,7 +197,11 @@ impl SessionHeaders {
 /// Reads a header, if there is one.
 pub(super) fn header<T: FromStr<Err: Display>>(headers: &HeaderMap, name: &str) -> Result<Option<T>, String> {
     // `get` would parse and allocate the name, five times for each write.
-    let Some((_, value)) = headers.iter().find(|(other, _)| *other == name) else { return Ok(None) };
+    let mut values = headers.iter().filter(|(other, _)| *other == name).map(|(_, value)| value);
+    let Some(value) = values.next() else { return Ok(None) };
+    if values.any(|other| other != value) {
+        return Err(format!("the request has the header {name} with different values; send one"));
+    }
     // A value that is not text can't be parsed either.
     let parsed = value.to_str().unwrap_or("?").trim().parse();
     parsed.map(Some).map_err(|error| format!("the header {name} is not valid: {error}"))

@@ -66,7 +66,7 @@ impl<S: Sharded> ShardApi<S> {
         mut self,
         check: impl Fn(&HttpRequest, &S::Command) -> Result<(), Failure> + Send + Sync + 'static,
     ) -> ShardApi<S> {
-        self.command_check.add::<_, false>(check);
+        self.command_check.add::<_, false>(move |request, command| Ok(check(request, command)?));
         self
     }
 

@@ -6,7 +6,7 @@ use actix_web::{
     HttpResponse, ResponseError,
     http::{StatusCode, header::RETRY_AFTER},
 };
-use raft_actor_protocol::{ApiError, requests::JSON};
+use raft_actor_protocol::{ApiError, error::Done, requests::JSON};
 
 /// An error that a route returns as JSON.
 #[derive(Debug)]
@@ -24,13 +24,47 @@ impl ResponseError for Failure {
     }
 
     fn error_response(&self) -> HttpResponse {
+        self.response_with(None)
+    }
+}
+
+impl Failure {
+    fn response_with(&self, reason: Option<&'static str>) -> HttpResponse {
         // This type contains only text and numbers, so it can always be written as JSON.
-        let body = serde_json::to_string(&self.0.body()).unwrap_or_default() + "\n";
+        let body = serde_json::to_string(&self.0.body_with(reason)).unwrap_or_default() + "\n";
         let mut response = HttpResponse::build(self.status_code());
         if self.status_code() == StatusCode::TOO_MANY_REQUESTS {
             response.insert_header((RETRY_AFTER, 1));
         }
         response.content_type(JSON).body(body)
+    }
+}
+
+/// An error with the application's own reason, for which the released types have no field. This type is
+/// public only for `raft-service`.
+#[derive(Debug)]
+#[allow(missing_docs, reason = "the type is no part of the stable API")]
+pub struct Refusal {
+    pub error: ApiError,
+    pub reason: Option<&'static str>,
+}
+
+#[allow(missing_docs, reason = "the type is no part of the stable API")]
+impl Refusal {
+    pub fn into_response(self) -> HttpResponse {
+        Failure(self.error).response_with(self.reason)
+    }
+
+    /// For an error from code that runs before the request has any effect.
+    pub(crate) fn not_done(mut self) -> Refusal {
+        self.error.done = Done::No;
+        self
+    }
+}
+
+impl<E: Into<Failure>> From<E> for Refusal {
+    fn from(error: E) -> Refusal {
+        Refusal { error: error.into().0, reason: None }
     }
 }
 

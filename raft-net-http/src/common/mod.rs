@@ -1,6 +1,7 @@
 //! Helpers that several layers share.
 
 pub(crate) mod body_hash;
+pub(crate) mod client_count;
 pub(crate) mod close_after;
 pub(crate) mod disk_reserve;
 pub(crate) mod failure;

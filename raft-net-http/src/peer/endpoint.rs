@@ -125,6 +125,7 @@ pub struct Endpoint {
     pub(crate) data: Arc<OnceLock<std::path::PathBuf>>,
     pub(crate) init: Arc<OnceLock<crate::backups::init::InitSettings>>,
     pub(crate) drill_alarm: Arc<OnceLock<raft_actor::status::Alarm>>,
+    pub(crate) clients: Arc<OnceLock<Arc<dyn crate::common::client_count::ClientCount>>>,
     pub(crate) backups: Arc<crate::backups::progress::Progress>,
     pub(crate) notices: Arc<Mutex<std::collections::BTreeMap<String, String>>>,
     pub(crate) next_start: Arc<OnceLock<Vec<Arc<dyn crate::common::next_start::NextStart>>>>,
@@ -151,6 +152,7 @@ impl Endpoint {
             notices: Arc::default(),
             next_start: Arc::default(),
             drill_alarm: Arc::default(),
+            clients: Arc::default(),
             backups: Arc::new(crate::backups::progress::Progress::new()),
         }
     }

@@ -35,7 +35,7 @@ use tokio::time::{Instant, sleep};
 
 use super::guard::PublicPaths;
 use crate::{
-    common::{close_after::close_after, failure::Failure},
+    common::{client_count::ClientCount, close_after::close_after, failure::Failure},
     peer::handshake::{LINK_PATH, REQUEST_PATH, STREAM_HEADER},
 };
 
@@ -58,13 +58,14 @@ const HANDSHAKE_GRACE_PERIOD: Duration = Duration::from_secs(1);
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// The connections of one server. Its workers share this value.
+#[derive(Debug)]
 pub(crate) struct Admission {
     clients_max: usize,
     spare_max: usize,
     state: Mutex<State>,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct State {
     clients: usize,
     /// The spare connections that serve a request, for each [`Purpose`].
@@ -74,6 +75,8 @@ struct State {
     waiting: BTreeMap<u64, (Instant, OwnedFd)>,
     next_number: u64,
     warned: Option<Instant>,
+    refused: Option<Instant>,
+    has_public_routes: bool,
 }
 
 /// The place of a connection. It is part of the connection's data, so it is dropped with the connection.
@@ -165,6 +168,7 @@ impl Admission {
             clients => format!("this node has reached its limit of {clients} client connections"),
         };
         let mut state: MutexGuard<'_, State> = self.lock();
+        state.refused = Some(Instant::now());
         if state.warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
             state.warned = Some(Instant::now());
             drop(state);
@@ -176,6 +180,27 @@ impl Admission {
     fn lock(&self) -> MutexGuard<'_, State> {
         // Nothing panics while it holds this lock.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl ClientCount for Admission {
+    fn count(&self) -> (u64, u64) {
+        let state: MutexGuard<'_, State> = self.lock();
+        let limit: usize = if state.has_public_routes { self.public_max() } else { self.clients_max };
+        (state.clients as u64, limit as u64)
+    }
+
+    fn notice(&self) -> Option<String> {
+        let (clients, limit): (u64, u64) = self.count();
+        // The request for this notice has a connection, too.
+        let is_full: bool =
+            clients > limit || self.lock().refused.is_some_and(|at| at.elapsed() < WARN_EVERY);
+        is_full.then(|| {
+            format!(
+                "The node has reached its limit of {limit} client connections in the last minute. Further \
+                 clients get status 503. Raise its limit on open files, or spread the clients over more nodes."
+            )
+        })
     }
 }
 
@@ -204,8 +229,12 @@ impl Ticket {
 
     /// Returns whether a connection with a client slot may stay open after its response.
     fn may_idle(&self, request: &ServiceRequest) -> bool {
-        request.app_data::<PublicPaths>().is_none()
-            || self.admission.lock().clients <= self.admission.public_max()
+        if request.app_data::<PublicPaths>().is_none() {
+            return true;
+        }
+        let mut state: MutexGuard<'_, State> = self.admission.lock();
+        state.has_public_routes = true;
+        state.clients <= self.admission.public_max()
     }
 
     /// Moves a spare connection to the place for its request. Returns that place, if there is one.

@@ -14,6 +14,7 @@ use actix_web::{
     Error, HttpMessage, HttpRequest, HttpResponse,
     body::{EitherBody, MessageBody},
     dev::{Service, ServiceRequest, ServiceResponse},
+    error::InternalError,
     http::{ConnectionType, StatusCode},
 };
 use tokio::time::sleep;
@@ -63,19 +64,24 @@ impl Drain {
         B: MessageBody + 'static,
     {
         let is_probe: bool = self.has_begun.load(SeqCst) && request.path() == "/readyz";
+        // actix-web closes the connection of a request that offers an upgrade, but does not say so.
+        let offers_upgrade: bool = request.head().connection_type() == ConnectionType::Upgrade;
         let pending: Pending = Pending::new(self);
         let responding = if is_probe { Err(request) } else { Ok(service.call(request)) };
         async move {
+            // Otherwise, the next request on this connection could cross its close.
+            let closes = || offers_upgrade || pending.drain.has_begun.load(SeqCst);
             let mut response = match responding {
-                Ok(responding) => responding.await?,
+                Ok(responding) => {
+                    responding.await.map_err(|error| if closes() { closing(error) } else { error })?
+                }
                 Err(probe) => {
                     let refusal =
                         HttpResponse::ServiceUnavailable().body("not ready: this node is stopping\n");
                     probe.into_response(refusal).map_into_right_body()
                 }
             };
-            // Otherwise, the next request on this connection could cross its close.
-            if pending.drain.has_begun.load(SeqCst) && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            if closes() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
                 response.response_mut().head_mut().set_connection_type(ConnectionType::Close);
             }
             let unfinished = response.response_mut().extensions_mut().remove::<Unfinished>();
@@ -86,6 +92,12 @@ impl Drain {
             Ok(response)
         }
     }
+}
+
+fn closing(error: Error) -> Error {
+    let mut response = error.error_response();
+    response.head_mut().set_connection_type(ConnectionType::Close);
+    InternalError::from_response(error, response).into()
 }
 
 /// An extension of a response whose body still needs the node. The request counts until the last clone

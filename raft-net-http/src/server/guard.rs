@@ -287,7 +287,7 @@ where
         if self.guard.is_for_server
             && let Some(paths) = PublicPaths::of(request.request())
         {
-            let limits: Limits = paths.limits(&self.guard.limits);
+            let limits: Limits = paths.limits(&self.guard.limits, request.request());
             return self.call_public(request, &limits);
         }
         if LoginGate::has_admitted(request.request()) {

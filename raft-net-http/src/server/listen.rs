@@ -296,6 +296,7 @@ async fn bind_and_start(
     let (guard, body_bytes_max) = (listen.guard.clone().for_server(), listen.body_bytes_max);
     let drain: Arc<Drain> = listen.mounted.clone().unwrap_or_default();
     let (shared_drain, archive) = (drain.clone(), endpoint.backups.archive.clone());
+    let clients = endpoint.clients.clone();
     let app = move |for_clients: bool, for_nodes: bool| {
         // Each worker calls this on its own thread.
         use_batch_scheduling();
@@ -322,11 +323,13 @@ async fn bind_and_start(
     if let Some(listener) = for_clients {
         let app = app.clone();
         let server = start_server(&listen, listener, workers, clients_max, move || app(true, is_shared));
-        servers.push(server.map_err(|error| failed(address, error))?);
+        let (server, admission) = server.map_err(|error| failed(address, error))?;
+        clients.get_or_init(|| admission);
+        servers.push(server);
     }
     if let Some((listener, address)) = for_peers.zip(listen.peer_address.as_ref()) {
         let server = start_server(&listen, listener, 1, 0, move || app(false, true));
-        servers.push(server.map_err(|error| failed(address, error))?);
+        servers.push(server.map_err(|error| failed(address, error))?.0);
     }
     let handles = servers.iter().map(Server::handle).collect();
     for server in servers {
@@ -373,7 +376,7 @@ fn start_server<T, B>(
     workers: usize,
     clients_max: usize,
     app: impl Fn() -> App<T> + Clone + Send + 'static,
-) -> io::Result<Server>
+) -> io::Result<(Server, Arc<Admission>)>
 where
     T: ServiceFactory<
             ServiceRequest,
@@ -389,15 +392,19 @@ where
     let connections_max: usize = ((clients_max + spare) / workers.max(1)).max(spare / workers.max(1) + 1);
     let clients_max: usize = (connections_max * workers).saturating_sub(spare).min(clients_max);
     let admission: Arc<Admission> = Admission::new(clients_max, spare);
+    let shared: Arc<Admission> = admission.clone();
     #[cfg(feature = "tls")]
     if let Some(tls) = &listen.tls {
-        return tls.serve_with(listener, workers, connections_max, Some(admission), listen.timeouts, app);
+        return Ok((
+            tls.serve_with(listener, workers, connections_max, Some(shared), listen.timeouts, app)?,
+            admission,
+        ));
     }
     let server = HttpServer::new(app)
         .on_connect(move |connection, data| {
             connections::close_when_stalled(connection, data);
             if let Some(stream) = connection.downcast_ref::<TcpStream>() {
-                data.insert(admission.enter(stream));
+                data.insert(shared.enter(stream));
             }
         })
         .max_connections(connections_max)
@@ -408,5 +415,5 @@ where
         .keep_alive(listen.timeouts.idle)
         .disable_signals()
         .shutdown_timeout(listen.timeouts.shutdown_seconds);
-    Ok(server.listen(listener)?.run())
+    Ok((server.listen(listener)?.run(), admission))
 }

@@ -1,4 +1,4 @@
-//! What a node can run out of: the validity of its certificates, disk space, and recent backups.
+//! What a node can run out of: the validity of its certificates, disk space, connections and recent backups.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +17,7 @@ use raft_actor::{
 use crate::{
     Endpoint, Tls,
     backups::{init::InitSettings, progress::Progress},
-    common::{disk_reserve::disk_reserve, next_start::NextStart},
+    common::{client_count::ClientCount, disk_reserve::disk_reserve, next_start::NextStart},
 };
 
 /// The certificates, the disk and the scheduled backups of a node, from [`Endpoint::resources`].
@@ -27,6 +27,7 @@ pub struct Resources {
     data: Arc<OnceLock<PathBuf>>,
     init: Arc<OnceLock<InitSettings>>,
     backups: Arc<Progress>,
+    clients: Arc<OnceLock<Arc<dyn ClientCount>>>,
     drill_alarm: Arc<OnceLock<Alarm>>,
     next_start: Arc<OnceLock<Vec<Arc<dyn NextStart>>>>,
     /// The messages of [`Endpoint::warn`], by name.
@@ -41,6 +42,8 @@ pub struct ResourceLevels {
     pub certificate_expiry: Option<SystemTime>,
     /// The free bytes and the size of the fullest file system in the data directory, if they are known.
     pub disk_bytes: Option<(u64, u64)>,
+    /// The number of client connections, and their limit. `None` in a server of the application.
+    pub client_connections: Option<(u64, u64)>,
     /// When the newest scheduled backup that this node has saved or found began.
     pub last_backup: Option<SystemTime>,
     /// `None` unless the node archives its log.
@@ -56,7 +59,8 @@ impl Endpoint {
     pub fn resources(&self) -> Resources {
         let (tls, data, next_start) = (self.tls.clone(), self.data.clone(), self.next_start.clone());
         let (init, backups, notices) = (self.init.clone(), self.backups.clone(), self.notices.clone());
-        Resources { tls, data, init, next_start, backups, drill_alarm: self.drill_alarm.clone(), notices }
+        let (clients, drill_alarm) = (self.clients.clone(), self.drill_alarm.clone());
+        Resources { tls, data, init, next_start, backups, clients, drill_alarm, notices }
     }
 
     /// Reports a likely mistake that a correct program can also make: once in the log, and as a notice in the
@@ -102,6 +106,8 @@ impl Resources {
         notices.extend(
             self.backups.archive.notices().into_iter().map(|(kind, text)| (kind.name().to_owned(), text)),
         );
+        let full = self.clients.get().and_then(|clients| clients.notice());
+        notices.extend(full.map(|message| (ProblemKind::ConnectionsFull.name().to_owned(), message)));
         let error = self.tls.get().and_then(Tls::file_error);
         let mut obstacles = Vec::from_iter(error.map(|it| format!("the certificates are unusable: {it}")));
         for outlook in self.next_start.get().into_iter().flatten().map(|it| it.outlook()) {
@@ -111,6 +117,7 @@ impl Resources {
         ResourceLevels {
             certificate_expiry: expiry.map(|expiry| expiry.certificate.min(expiry.authority)),
             disk_bytes,
+            client_connections: self.clients.get().map(|clients| clients.count()),
             last_backup: self.backups.newest(),
             archive: self.backups.archive.status(),
             alarms: [

@@ -15,10 +15,7 @@ use raft_actor_protocol::{
     requests::{JSON, MESSAGE_PACK, POSTCARD},
 };
 
-use crate::common::media::JSON_LINES;
-
-/// Windows programs often begin a file in UTF-8 with this.
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+use crate::common::media::{BYTE_ORDER_MARK, JSON_LINES};
 
 const PREFIX: &str = "/raft/v1/";
 

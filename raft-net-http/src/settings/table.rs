@@ -42,6 +42,7 @@ const ADDED: &[&str] = &[
     "client_routes",
     "drain_period_ms",
     "drill",
+    "feed_history",
     "idempotency_key_lifetime",
     "idempotency_keys_max",
     "idempotency_user_keys_max",
@@ -54,6 +55,8 @@ const ADDED: &[&str] = &[
     "public_certs",
     "self_repair",
     "skip_panics",
+    "uniform_json",
+    "upload_bytes_max",
     "voter_timeout",
     "voters",
     "voters_return",
@@ -232,6 +235,15 @@ table! {
     optional("client_routes", "false") => client_routes: values.parse(name, parse_bool),
         "In a Service, serve /raft/v1/write, /raft/v1/session and /raft/v1/query although the program has\n\
          not opened them. By default, this is false with the recommended defaults, and true without them.";
+    new("uniform_json", "false") => uniform_json: values.flag(name),
+        "In a Service, let StrictJson and the client routes accept a byte order mark, and 2.0 for an integer.\n\
+         A body that is too large or too slow gets a JSON error. Middleware must know these forms.";
+    new("upload_bytes_max", "0") => upload_bytes_max: values.size(name, 0),
+        "In a Service, a request above 16 KiB waits up to 2 seconds while the decoded values of others need\n\
+         this much memory. Anonymous callers have a separate budget of this size. 0 means no limit.";
+    new("feed_history", "false") => feed_history: values.flag(name),
+        "In a Service, add the cluster's history to each id of an EventStream. A reader with the id of\n\
+         another cluster then gets `behind`. The id is no longer a plain number.";
     new("notify_systemd", "true") => notify_systemd: values.flag(name),
         "In a unit with Type=notify, extend the start timeout while the node replays its log, and then\n\
          report that it is ready. Turn it off if the program notifies systemd itself.";
@@ -332,7 +344,7 @@ table! {
          limit applies to each shard. By default, it is 500000.";
     optional("idempotency_user_keys_max", "10000")
         => idempotency_user_keys_max: values.parse(name, parse_integer),
-        "The same limit for the keys of one user in the application's routes. By default, it is 10000.";
+        "The same limit for the keys of one user of `write_once` or of a login. By default, it is 10000.";
     optional("public_certs", "/etc/letsencrypt/live/api.example.com") => public_certs: values.path(name),
         "Directory with a certificate of a public CA, for browsers: fullchain.pem and privkey.pem, or files\n\
          named as in `certs`. The node presents it to callers that ask for one of its names, unless the\n\

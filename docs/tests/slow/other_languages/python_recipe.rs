@@ -9,14 +9,13 @@ use std::{
 
 use raft_harness::{
     Processes,
-    any_program::raftctl,
     http::{read_until, send},
     mock, ports,
     process::Process,
     wait_until,
 };
 
-use super::{TIMEOUT, await_health, create_cluster, run};
+use super::{TIMEOUT, run, start_template, template};
 
 const GUIDE: &str = include_str!("../../../src/guides/languages.md");
 
@@ -26,24 +25,8 @@ fn block(words: &str) -> &'static str {
     found.and_then(|block| block.split_once('\n')).expect("the guide has this block").1
 }
 
-fn start_node(nodes: &mut Processes, node: usize) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_template"));
-    command.args(nodes.node_flags(node, 3));
-    command.args(["--api-users=ada=ada-token,ada=new-token", "--webhook=stderr", "--deployment=test"]);
-    let certs = nodes.path(&format!("certs/node-{node}"));
-    command.envs(certs.exists().then_some(("RAFT_CERTS", certs)));
-    nodes.spawn(node, command).unwrap();
-}
-
-fn start(nodes: &mut Processes) {
-    nodes.nodes().for_each(|node| start_node(nodes, node));
-}
-
 fn cluster_without_tls() -> Processes {
-    let mut nodes = Processes::new(3);
-    start(&mut nodes);
-    create_cluster(&nodes, &[]);
-    await_health(&nodes);
+    let (nodes, _) = template(3, false, &[]);
     run(&nodes, "openapi-python-client generate --fail-on-warning --url $NODE/raft/v1/openapi.json");
     nodes
 }
@@ -76,22 +59,12 @@ fn assert_fails(python: &mut Command, cause: &str) -> String {
 
 /// Also returns the URLs of the nodes.
 fn cluster_with_tls() -> (Processes, String) {
-    let mut nodes = Processes::new(3);
-    let (address, certs) = (nodes.address(1), nodes.path("certs").display().to_string());
-    let names = ["--node=1=127.0.0.1", "--node=2=127.0.0.1", "--node=3=127.0.0.1"];
-    let new = ["raftctl", "certs", "new", "--cluster=1", &certs].into_iter().chain(names);
-    raftctl::commands::run(new.map(Into::into), &mut Vec::new()).unwrap();
-    start(&mut nodes);
-    let operator = format!("{certs}/operator");
-    create_cluster(&nodes, &["--certs", &operator]);
-    raftctl(&address, &["--certs", &operator, "health", "--wait", "1m"]).unwrap();
+    let (nodes, urls) = template(3, true, &[]);
     let download = block("--cacert");
     assert!(download.contains("10.0.0.1:7001"), "the test replaces this address");
-    run(&nodes, &download.replace("10.0.0.1:7001", &address));
+    run(&nodes, &download.replace("10.0.0.1:7001", &nodes.address(1)));
     run(&nodes, &format!("pip() {{ :; }}\n{}", block("pip install")));
-
-    let urls = Vec::from_iter(nodes.addresses().iter().map(|it| format!("https://{it}"))).join(" ");
-    (nodes, urls)
+    (nodes, urls.join(" "))
 }
 
 #[test]
@@ -129,7 +102,7 @@ fn the_recipe_waits_behind_haproxy_until_a_node_is_ready() {
     let (before, mut python) = (refusals(), recipe(&nodes, &url, ""));
     let client = thread::spawn(move || assert_holds_once(&mut python));
     wait_until(TIMEOUT, "retries", || refusals() > before + 1);
-    start(&mut nodes);
+    nodes.nodes().for_each(|node| start_template(&mut nodes, node, &[]));
     client.join().unwrap();
 }
 
@@ -198,7 +171,7 @@ fn each_write_counts_once_over_tls_across_kills_and_a_refreshed_token() {
         await_writes();
         nodes.kill(node);
         await_writes();
-        start_node(&mut nodes, node);
+        start_template(&mut nodes, node, &[]);
     }
     fs::write(nodes.path("done"), "").unwrap();
     assert!(python.wait_for_exit(TIMEOUT).success());

@@ -95,6 +95,7 @@ impl Peers {
     /// Opens, moves and closes connections, so that they match the peers of the core.
     pub(crate) fn follow_members(&mut self, raft: &Raft) {
         self.close_others(raft);
+        self.expected.lock().history = raft.membership().history_marks();
         self.expected.lock().disks.retain(|node, _| knows_disk(*node, raft));
         for (node, address) in self.addresses.follow_members(raft) {
             if let Some(peer) = self.connected.get(&node) {
@@ -313,6 +314,7 @@ struct Expected {
     disks: BTreeMap<NodeId, Arc<ExpectedDisk>>,
     own_disk: u64,
     is_removed: bool,
+    history: Vec<u32>,
 }
 
 impl ExpectedPeers {
@@ -330,6 +332,11 @@ impl ExpectedPeers {
 
     pub(crate) fn is_removed(&self) -> bool {
         self.lock().is_removed
+    }
+
+    /// See [`Membership::history_marks`](crate::Membership::history_marks).
+    pub(crate) fn history_marks(&self) -> Vec<u32> {
+        self.lock().history.clone()
     }
 
     pub(crate) fn own_disk(&self) -> u64 {

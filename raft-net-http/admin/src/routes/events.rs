@@ -106,7 +106,9 @@ pub(crate) async fn listen(
     let mut response = HttpResponse::Ok();
     response.content_type("text/event-stream");
     // A proxy must neither store nor delay events.
-    response.insert_header(("cache-control", "no-cache")).insert_header(("x-accel-buffering", "no"));
+    response
+        .insert_header(("cache-control", "no-cache, no-transform"))
+        .insert_header(("x-accel-buffering", "no"));
     let body = poll_fn(move |task| body.poll_recv(task));
     Ok(response.streaming(body.map(|piece: String| Ok::<_, Infallible>(Bytes::from(piece)))))
 }

@@ -284,6 +284,16 @@ pub const METRICS: &[Metric] = &[
         |node| node.levels.disk_bytes.map(|(_, size)| one(size as f64)).unwrap_or_default(),
     )
     .combined(Combined::Shared),
+    Metric::gauge("raft_client_connections", "The open connections of clients", |node| {
+        node.levels.client_connections.map(|(open, _)| one(open as f64)).unwrap_or_default()
+    })
+    .combined(Combined::Shared),
+    Metric::gauge(
+        "raft_client_connections_max",
+        "The number of connections at which clients get status 503",
+        |node| node.levels.client_connections.map(|(_, limit)| one(limit as f64)).unwrap_or_default(),
+    )
+    .combined(Combined::Shared),
     Metric::counter("raft_leader_changes_total", "How often the node has learned of a new leader", |node| {
         one(node.meters.leader_changes)
     }),

@@ -83,6 +83,10 @@ impl RemoteConnection {
                 message,
                 ..
             })) if position != self.position => Err(WriteError::Unreachable { reason: message }),
+            // A limit for keys can last long, so the caller needs its name.
+            Err(Failure::Answer(ApiError {
+                error: ErrorKind::Overloaded, done: Done::No, message, ..
+            })) if self.node.shared.login.is_some() => Err(WriteError::Unreachable { reason: message }),
             output => output.map(SessionOutput::Output).or_else(write_failure),
         };
         if answer.is_ok() {

@@ -59,6 +59,10 @@ impl Login {
 
     pub(super) async fn token(&self) -> Result<HeaderValue, Failure> {
         match (self.source.0.0)().await {
+            // A file is empty for a moment while its token is refreshed.
+            Ok(token) if token.trim().is_empty() => {
+                Err(Failure::NotSent("the token of the login is empty".to_owned()))
+            }
             Ok(token) => Ok(bearer(&token)),
             Err(cause) => Err(Failure::NotSent(format!("cannot get the token of the login: {cause}"))),
         }

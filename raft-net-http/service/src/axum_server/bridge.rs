@@ -19,8 +19,9 @@ use axum::{
         response::Parts,
     },
 };
+use raft_actor::internal::FeedHistory;
 use raft_actor_client::error::ErrorKind;
-use raft_net_http::internal::{BodyHash, LoggedIn};
+use raft_net_http::internal::{BodyHash, LoggedIn, UniformJson, Upload};
 use tokio::{runtime::Handle, sync::oneshot, task::JoinError};
 use tower_service::Service as _;
 
@@ -93,8 +94,17 @@ fn convert_request(request: &HttpRequest, payload: Payload) -> Result<Request, h
     if let Some(caller) = request.extensions().get::<LoggedIn>() {
         builder = builder.extension(caller.clone());
     }
+    if let Some(history) = request.app_data::<FeedHistory>() {
+        builder = builder.extension(history.clone());
+    }
+    if request.app_data::<UniformJson>().is_some() {
+        builder = builder.extension(UniformJson);
+    }
     if matches!(payload, Payload::None) {
         return builder.body(Body::empty());
+    }
+    if let Some(upload) = Upload::of(request) {
+        builder = builder.extension(upload);
     }
     // The payload can't leave this thread. It has its own task, because a response can begin before it ends.
     let (writer, body) = pipe(payload);

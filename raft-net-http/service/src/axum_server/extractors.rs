@@ -14,7 +14,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use raft_actor_client::requests::{IDEMPOTENCY_KEY_HEADER, JSON};
-use raft_net_http::internal::{BodyHash, KeyHeader, LoggedIn, from_json_within};
+use raft_net_http::internal::{BodyHash, JsonRules, KeyHeader, LoggedIn, UniformJson, incomplete};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -24,7 +24,7 @@ use crate::{
     idempotency_key::IdempotencyKey,
     login::{Caller, Identity},
     session::Session,
-    strict_json::{StrictJson, refuse_foreign_form},
+    strict_json::{ENCODING, StrictJson, refuse_foreign_form},
 };
 
 impl<T: Sync, C: Identity> FromRequestParts<T> for Caller<C> {
@@ -72,13 +72,25 @@ impl<S: Send + Sync, T: Serialize + DeserializeOwned> FromRequest<S> for StrictJ
     async fn from_request(request: Request, state: &S) -> Result<StrictJson<T>, Response> {
         refuse_foreign_form(&|name| request.headers().get(name).map(|it| it.as_bytes()))
             .map_err(IntoResponse::into_response)?;
-        let setting = request.extensions().get().copied();
-        let hash = request.extensions().get::<BodyHash>().cloned();
-        let body: Bytes = Bytes::from_request(request, state).await.map_err(IntoResponse::into_response)?;
+        let (extensions, encoding) = (request.extensions(), request.headers().get(ENCODING).cloned());
+        let (is_uniform, hash) =
+            (extensions.get::<UniformJson>().is_some(), extensions.get::<BodyHash>().cloned());
+        let rules = JsonRules {
+            body_bytes_max: extensions.get().copied(),
+            is_uniform,
+            upload: extensions.get().cloned(),
+        };
+        let body: Bytes = match Bytes::from_request(request, state).await {
+            Ok(body) => body,
+            Err(rejection) if is_uniform => {
+                let is_too_large = rejection.status() == StatusCode::PAYLOAD_TOO_LARGE;
+                return Err(Error::from(incomplete(is_too_large, &rejection)).into_response());
+            }
+            Err(rejection) => return Err(rejection.into_response()),
+        };
         hash.inspect(|hash| hash.set(&body));
-        from_json_within(setting, &body)
-            .map(StrictJson)
-            .map_err(|failure| Error::from(failure).into_response())
+        let value = rules.read(&body, encoding.as_ref().map(|it| it.as_bytes())).await;
+        value.map(StrictJson).map_err(|failure| Error::from(failure).into_response())
     }
 }
 
@@ -97,8 +109,8 @@ impl<T: Sync> FromRequestParts<T> for LastEventId {
     type Rejection = Error;
 
     async fn from_request_parts(request: &mut Parts, _: &T) -> Result<LastEventId, Error> {
-        let header = request.headers.get(LAST_EVENT_ID).map(|value| value.as_bytes());
-        LastEventId::read(header, request.uri.query().unwrap_or_default())
+        let values = request.headers.get_all(LAST_EVENT_ID).into_iter().map(|value| value.as_bytes());
+        LastEventId::read(values, request.uri.query().unwrap_or_default(), request.extensions.get())
     }
 }
 

@@ -24,7 +24,7 @@ impl WholeFloats {
     pub(super) fn at_risk(value: &[u8], import: Import<'_>) -> WholeFloats {
         let (mut floats, text) = WholeFloats::as_integers(value);
         if !floats.0.is_empty()
-            && let Ok(Packed(packed)) = serde_json::from_str(&{ text })
+            && let Ok(Packed(packed)) = Packed::parse(&{ text })
             && let Ok(again) = import(&packed)
         {
             let (kept, _) = WholeFloats::as_integers(&again);

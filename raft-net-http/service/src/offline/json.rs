@@ -5,9 +5,6 @@ use std::fmt::{Display, Write};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use raft_actor::internal::offline::{Fault, Token, Tokens};
 
-/// serde_json reads 128 levels, and a line adds one.
-const DEPTH_MAX: usize = 120;
-
 /// Many programs read each number as a float, and would round larger ones.
 const INTEGER_MAX: u128 = (1 << 53) - 1;
 
@@ -16,35 +13,21 @@ type WholeFloat<'a> = &'a mut dyn FnMut(&str, f64) -> Option<String>;
 
 /// Appends a value. With `sorts`, the entries of each map are in the order of their text.
 pub(super) fn write(value: &[u8], sorts: bool, out: &mut String, whole: WholeFloat<'_>) -> Result<(), Fault> {
-    Writer { all: value, tokens: Tokens(value), sorts, depth_max: usize::MAX, name: "", whole }.value(0, out)
-}
-
-/// Fails for a value that is too deep for an import.
-pub(super) fn write_for_import(value: &[u8], out: &mut String) -> Result<(), Fault> {
-    let (tokens, whole): (_, WholeFloat<'_>) = (Tokens(value), &mut |_, _| None);
-    Writer { all: value, tokens, sorts: false, depth_max: DEPTH_MAX, name: "", whole }.value(0, out)
+    Writer { tokens: Tokens(value), sorts, name: "", whole }.value(out)
 }
 
 struct Writer<'a> {
-    all: &'a [u8],
     tokens: Tokens<'a>,
     sorts: bool,
-    depth_max: usize,
     name: &'a str,
     whole: WholeFloat<'a>,
 }
 
 impl Writer<'_> {
-    fn value(&mut self, depth: usize, out: &mut String) -> Result<(), Fault> {
-        let somes =
-            self.tokens.peek().map_or(0, |it| if let Token::SomeNull(count) = it { count } else { 0 });
-        if depth + usize::from(somes) > self.depth_max {
-            let problem = format_args!("JSON would be nested more than {DEPTH_MAX} levels deep");
-            return Err(Fault::at(self.all, self.all.len() - self.tokens.0.len(), problem));
-        }
+    fn value(&mut self, out: &mut String) -> Result<(), Fault> {
         match self.tokens.next()? {
             Token::Null => out.push_str("null"),
-            Token::SomeNull(_) => {
+            Token::SomeNull(somes) => {
                 put(
                     out,
                     format_args!("{}null{}", r#"{"$some":"#.repeat(somes.into()), "}".repeat(somes.into())),
@@ -65,11 +48,11 @@ impl Writer<'_> {
                 out.push('[');
                 for position in 0..count {
                     out.push_str(if position == 0 { "" } else { "," });
-                    self.value(depth + 1, out)?;
+                    self.value(out)?;
                 }
                 out.push(']');
             }
-            Token::Map(count) => self.map(count, depth, out)?,
+            Token::Map(count) => self.map(count, out)?,
         }
         Ok(())
     }
@@ -83,14 +66,14 @@ impl Writer<'_> {
         }
     }
 
-    fn map(&mut self, count: usize, depth: usize, out: &mut String) -> Result<(), Fault> {
+    fn map(&mut self, count: usize, out: &mut String) -> Result<(), Fault> {
         let mut ahead = self.tokens;
         let is_object = (0..count).all(|_| {
             matches!(ahead.next(), Ok(Token::Str(key)) if !key.starts_with('$')) && ahead.value().is_ok()
         });
-        let ([open, before, between, after, close], depth) = match is_object {
-            true => (["{", "", ":", "", "}"], depth + 1),
-            false => ([r#"{"$map":["#, "[", ",", "]", "]}"], depth + 3),
+        let [open, before, between, after, close] = match is_object {
+            true => ["{", "", ":", "", "}"],
+            false => [r#"{"$map":["#, "[", ",", "]", "]}"],
         };
         out.push_str(open);
         let mut entries: Vec<String> = Vec::new();
@@ -100,7 +83,7 @@ impl Writer<'_> {
             self.name = if let Token::Str(name) = self.tokens.peek()? { name } else { outer };
             for text in [before, between] {
                 out.push_str(text);
-                self.value(depth, out)?;
+                self.value(out)?;
             }
             self.name = outer;
             out.push_str(after);

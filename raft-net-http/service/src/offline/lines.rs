@@ -79,8 +79,8 @@ impl<'a> Lines<'a> {
             return Ok(());
         }
         let mut text = String::new();
-        json::write_for_import(value, &mut text).map_err(inexact)?;
-        let Packed(packed) = serde_json::from_str(&text)?;
+        json::write(value, false, &mut text, &mut |_, _| None).map_err(inexact)?;
+        let Packed(packed) = Packed::parse(&text)?;
         drop(text);
         let changed = |offset| Err(Fault::at(value, offset, "the value would come back as another one"));
         let same = import(&packed).and_then(|again| difference(value, &again).map_or(Ok(()), changed));
@@ -165,7 +165,9 @@ pub(super) fn read(file: impl Read, visit: &mut dyn FnMut(Line<'_>) -> Result<()
     let text = DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(file);
     let start: Cell<Option<u64>> = Cell::default();
     let counted = Counted { text: BufReader::with_capacity(1 << 16, text), line: 1, start: &start };
-    for object in serde_json::Deserializer::from_reader(counted).into_iter::<Packed>() {
+    for object in
+        super::packing::unlimited(serde_json::Deserializer::from_reader(counted)).into_iter::<Packed>()
+    {
         let number = start.take().unwrap_or(1);
         let Packed(object) = object.map_err(|error| match error.is_io() {
             true => format!("cannot read the file: {error}"),

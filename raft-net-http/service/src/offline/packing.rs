@@ -13,6 +13,9 @@ use serde::{
 /// The key under which serde_json passes a number if the program has its feature `arbitrary_precision`.
 const LONG_NUMBER: &str = "$serde_json::private::Number";
 
+/// A state has at most 400 levels, and a `$map` needs three for one. serde_json would stop at 128.
+const DEPTH_MAX: usize = 1500;
+
 /// Encodes a value of our own.
 pub(crate) fn pack(value: &impl Serialize) -> Vec<u8> {
     raft_actor::Encoding::encode_row_value(value).expect("our own types can be encoded")
@@ -21,10 +24,24 @@ pub(crate) fn pack(value: &impl Serialize) -> Vec<u8> {
 /// A JSON value as MessagePack.
 pub(super) struct Packed(pub(super) Vec<u8>);
 
+impl Packed {
+    pub(super) fn parse(text: &str) -> serde_json::Result<Packed> {
+        Packed::deserialize(&mut unlimited(serde_json::Deserializer::from_str(text)))
+    }
+}
+
+/// Leaves the limit for the depth to [`Packed`].
+pub(super) fn unlimited<'a, R: serde_json::de::Read<'a>>(
+    mut from: serde_json::Deserializer<R>,
+) -> serde_json::Deserializer<R> {
+    from.disable_recursion_limit();
+    from
+}
+
 impl<'de> Deserialize<'de> for Packed {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Packed, D::Error> {
         let mut bytes = Vec::new();
-        Append(&mut bytes).deserialize(from).map(|()| Packed(bytes))
+        Append(&mut bytes, 0).deserialize(from).map(|()| Packed(bytes))
     }
 }
 
@@ -38,12 +55,16 @@ pub(super) fn set_count(count: u32, after_header: usize, out: &mut [u8]) {
     out[after_header - 4..after_header].copy_from_slice(&count.to_be_bytes());
 }
 
-struct Append<'a>(&'a mut Vec<u8>);
+/// The output, and the depth of the next value.
+struct Append<'a>(&'a mut Vec<u8>, usize);
 
 impl<'de> DeserializeSeed<'de> for Append<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<(), D::Error> {
+        if self.1 > DEPTH_MAX {
+            return Err(Error::custom(format_args!("it is nested more than {DEPTH_MAX} levels deep")));
+        }
         from.deserialize_any(self)
     }
 }
@@ -81,7 +102,7 @@ impl<'de> Visitor<'de> for Append<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
         let (start, mut count) = (begin(Marker::Array32, self.0), 0);
-        while items.next_element_seed(Append(self.0))?.is_some() {
+        while items.next_element_seed(Append(self.0, self.1 + 1))?.is_some() {
             count += 1;
         }
         set_count(count, start, self.0);
@@ -90,8 +111,8 @@ impl<'de> Visitor<'de> for Append<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
         let (before, start, mut count) = (self.0.len(), begin(Marker::Map32, self.0), 0);
-        while entries.next_key_seed(Append(self.0))?.is_some() {
-            entries.next_value_seed(Append(self.0))?;
+        while entries.next_key_seed(Append(self.0, self.1 + 1))?.is_some() {
+            entries.next_value_seed(Append(self.0, self.1 + 1))?;
             count += 1;
         }
         set_count(count, start, self.0);

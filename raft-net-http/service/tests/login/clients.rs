@@ -13,12 +13,16 @@ use crate::support::{Single, TIMEOUT, settings};
 
 type Bank = Interface<Deposit, u64, Balance, u64>;
 
-/// Each request gets a new token, and every seventh call fails.
+/// Each request gets a new token, and some calls fail, or meet an empty file.
 fn options(user: &'static str) -> ConnectOptions {
     let calls = AtomicU64::new(1);
     ConnectOptions::from(ClientConfig::default().with_deadline(TIMEOUT)).with_login(move || {
         let number = calls.fetch_add(1, Ordering::Relaxed);
-        async move { if number.is_multiple_of(7) { Err("no token") } else { Ok(format!("{user}.{number}")) } }
+        std::future::ready(match number % 11 {
+            0 => Err("no token"),
+            5 => Ok("\n".to_owned()),
+            _ => Ok(format!("{user}.{number}")),
+        })
     })
 }
 
@@ -109,4 +113,24 @@ async fn a_client_stops_retrying_before_its_key_expires() {
     is_down.store(true, Ordering::Relaxed);
     let result = tokio::time::timeout(TIMEOUT, client.write(deposit(1))).await;
     assert!(matches!(result, Ok(Err(_))), "{result:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_at_its_limit_for_keys_gets_the_name_of_the_setting() {
+    let directory = tempfile::tempdir().unwrap();
+    let settings = settings(directory.path(), &[("idempotency_user_keys_max", "1")]);
+    let address = settings.address.clone();
+    serve((Form::Memory, Framework::Actix), settings, login(Arc::default())).await.unwrap();
+    call(&address, WRITE, &[ADA, JSON, "idempotency-key: 1"], DEPOSIT);
+    let token = async || Ok::<_, String>("ada.1".to_owned());
+    let client =
+        raft_service::connect::<Bank>([address], ConnectOptions::default().with_login(token)).await.unwrap();
+    // On a busy machine, an attempt can time out, which leaves the outcome unknown.
+    let error = loop {
+        match client.write(deposit(1)).await.unwrap_err() {
+            ClientError::Unknown => {}
+            error => break error.to_string(),
+        }
+    };
+    assert!(error.contains("idempotency_user_keys_max"), "{error}");
 }

@@ -81,9 +81,16 @@ async fn the_streams_of_callers_leave_connections_for_operators() {
         read_until(&mut stream, "\r\n\r\n");
         stream
     };
+    assert!(!call(&address, "GET /raft/v1/cluster", &[], "").body.contains("connections_full"));
     let _streams = Vec::from_iter((0..256).map(follow));
     let refusal = exchange(connect(&address), QUERY, &[APP, ADA, JSON], BALANCE);
     assert!(refusal.status == 503 && refusal.head.contains(ALLOWED), "{refusal:?}");
+    let metrics = call(&address, "GET /metrics", &[], "").body;
+    let value =
+        |name| metrics.lines().find_map(|it| it.strip_prefix(name)?.parse::<f64>().ok()).expect(&metrics);
+    let limit = value("raft_client_connections_max ");
+    assert!(limit > 10.0 && value("raft_client_connections ") >= limit, "{metrics}");
+    assert!(call(&address, "GET /raft/v1/cluster", &[], "").body.contains("connections_full"));
     assert_eq!(call(&address, "POST /reset", &[], "").parts(), (200, "reset"));
 }
 

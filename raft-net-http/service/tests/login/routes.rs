@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Each route for clients, with its body, and the status for a caller with a login.
-const ROUTES: [(&str, &str, u16); 16] = [
+const ROUTES: [(&str, &str, u16); 17] = [
     (WRITE, DEPOSIT, 200),
     ("POST /%72aft/v1/%77rite", DEPOSIT, 200),
     (QUERY, BALANCE, 200),
@@ -23,6 +23,7 @@ const ROUTES: [(&str, &str, u16); 16] = [
     ("GET /raft/v1/is-leader", "", 200),
     ("GET /raft/v1/openapi.json", "", 200),
     ("GET /me", "", 200),
+    ("GET /nested/mine", "", 200),
     ("GET /api/rooms/mine", "", 200),
     ("POST /api/rooms/7", "", 200),
     ("GET /assets/../other", "", 200),
@@ -73,6 +74,7 @@ async fn every_route_for_clients_needs_the_login_and_keeps_users_apart() {
         for request in ["POST /livez", "POST /%6detrics", "POST /raft/other", "POST /%72aft"] {
             assert_ne!(send(request, &[&operator], "").body, "fallback", "{setup:?} {request}");
         }
+        assert_eq!(send("GET /health", &[], "").status == 200, matches!(setup.1, Framework::Actix));
         let own = [("GET /report", 200), ("POST /reset", 401)];
         let own = own.into_iter().filter(|_| matches!(setup.1, Framework::Actix));
         for (request, status) in own.chain([("GET /raft/v1/status", 401), ("GET /metrics", 401)]) {
@@ -149,6 +151,32 @@ async fn only_a_conversion_opens_a_route_and_a_login_that_cannot_decide_gives_50
         let refusal = node.send("GET /text", &[&format!("authorization: Bearer {token}.1")], "");
         assert!(refusal.status == 503 && refusal.json()["done"] == "no", "{refusal:?}");
         assert!(refusal.body.contains(cause) && !refusal.body.contains("secret"), "{refusal:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wildcard_at_the_root_opens_only_the_files_of_a_page() {
+    for framework in FRAMEWORKS {
+        let node = Single::start(&[]).await;
+        let raft = node.raft.clone().with_login(login(Arc::default()).with_anonymous("GET", "/{*file}"));
+        match framework {
+            Framework::Axum => tokio::spawn(raft.serve_axum(router())),
+            Framework::Actix => tokio::spawn(raft.serve(|app| {
+                actix_routes(app.service(Files("/nested")).service(Files("/inner")));
+                app.service(Files(""));
+            })),
+        };
+        let status = |path| node.send(&format!("GET {path}"), &[], "").status;
+        assert_eq!(
+            ["/", "/app.js", "/a/b.css", "/assets/a/b.js", "/health"].map(status),
+            [200; 5],
+            "{framework:?}"
+        );
+        assert_eq!(
+            ["/ticks", "/nested/mine", "/nested/", "/nested/a/b", "/inner/a"].map(status),
+            [401; 5],
+            "{framework:?}"
+        );
     }
 }
 

@@ -164,8 +164,12 @@ async fn an_export_names_what_it_cannot_keep() {
     }
     let odd = BTreeMap::from([("odd".to_owned(), vec![0.5, f64::from_bits(f64::NAN.to_bits() + 1)])]);
     assert_refused(export(empty(), Any(odd)), &["at `odd[1]`"]);
-    let deep = (0..150).fold(serde_json::json!(1), |inner, _| serde_json::json!([inner]));
-    assert_refused(export(empty(), Any(deep)), &["120 levels", "[0] ... [0]", "--lossy"]);
+    // Each of these levels needs three in JSON. A command has at most 256.
+    let deep = (0..300).fold(serde_json::json!(1), |inner, _| serde_json::json!({ "$a": inner }));
+    let text = export(empty(), Any(deep)).unwrap();
+    let import = |text: &str| Folder::new().import(Service::builder(Any::<Value>::default()), text, "deep");
+    import(&text).unwrap();
+    assert_refused(import(&text.replacen(r#"{"$map""#, &"[".repeat(100_000), 1)), &["1500 levels"]);
     assert_refused(export(empty(), Hidden { secret: 7 }), &["`snapshot` writes something", "--lossy"]);
     export(empty(), Hidden { secret: 0 }).unwrap();
     let text = export(empty(), Any((u64::MAX, 0.1_f32, "\u{1b}\u{9b}é".to_owned(), -f64::NAN))).unwrap();

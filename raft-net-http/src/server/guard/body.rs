@@ -45,6 +45,10 @@ impl BodyBytesMax {
     pub(crate) const DEFAULT: BodyBytesMax = BodyBytesMax(2 << 20);
 }
 
+/// Application data for the setting `uniform_json`. This type is public only for `raft-service`.
+#[derive(Clone, Copy, Debug)]
+pub struct UniformJson;
+
 /// The limits of a guard. A limit that is `None` follows [`BodyBytesMax`].
 #[derive(Clone, Default)]
 pub(super) struct Limits {
@@ -164,7 +168,8 @@ impl Body {
                 ),
             ),
         };
-        let refusal = match answer.request().path().starts_with("/raft/v1/") {
+        let is_uniform = answer.request().app_data::<UniformJson>().is_some();
+        let refusal = match is_uniform || answer.request().path().starts_with("/raft/v1/") {
             // Without `done`, the clients of these routes assume that a write may have been applied.
             true => HttpResponse::build(status).json(ApiError::new(kind, reason.trim_end()).body()),
             false => HttpResponse::build(status).content_type("text/plain; charset=utf-8").body(reason),

@@ -30,7 +30,10 @@ use crate::{
         caller::{is_reserved, role_for},
         logged_in::LoggedIn,
     },
-    common::{close_after::close_after, failure::Failure},
+    common::{
+        close_after::close_after,
+        failure::{Failure, Refusal},
+    },
     server::panics::report_panic,
 };
 
@@ -49,9 +52,9 @@ pub const NO_SESSIONS: &str = "a caller with a login gets no session; send the h
 
 /// The application's function.
 pub type Identify =
-    Arc<dyn Fn(HeaderMap) -> LocalBoxFuture<'static, Result<LoggedIn, Failure>> + Send + Sync>;
+    Arc<dyn Fn(HeaderMap) -> LocalBoxFuture<'static, Result<LoggedIn, Refusal>> + Send + Sync>;
 
-/// Returns the pattern of the route that a request reaches in a router other than that of actix-web.
+/// Returns what a request reaches in a router other than that of actix-web. See `Anonymous::opens`.
 pub type FindPattern = Arc<dyn Fn(&HttpRequest) -> Option<String> + Send + Sync>;
 
 /// A route that needs no login. This type is public only for `raft-service`.
@@ -59,7 +62,8 @@ pub type FindPattern = Arc<dyn Fn(&HttpRequest) -> Option<String> + Send + Sync>
 pub struct Anonymous {
     method: Method,
     pattern: String,
-    paths: ResourceDef,
+    /// `None` if the pattern has a parameter.
+    paths: Option<ResourceDef>,
 }
 
 impl Anonymous {
@@ -70,12 +74,26 @@ impl Anonymous {
         let Some(method) = parsed.filter(|_| pattern.starts_with('/')) else {
             panic!("{method:?} {pattern:?} is not a route; write one such as \"GET\" \"/rooms/{{id}}\"");
         };
-        // The first form is the wildcard of axum.
-        let paths = match pattern.split_once("{*") {
-            Some((prefix, _)) => ResourceDef::new(format!("{prefix}{{rest:.*}}")),
-            None => ResourceDef::new(pattern),
-        };
+        // Inside a service that the router can't see into, a parameter could match the name of another route.
+        let (prefix, rest) = pattern.split_once("{*").map_or((pattern, ""), |(it, _)| (it, "{rest:.*}"));
+        let paths = (!prefix.contains('{')).then(|| ResourceDef::new(format!("{prefix}{rest}")));
         Anonymous { method, pattern: pattern.to_owned(), paths }
+    }
+
+    fn has_method_of(&self, request: &HttpRequest) -> bool {
+        self.method == request.method() || (self.method == Method::GET && request.method() == Method::HEAD)
+    }
+
+    /// `route` is the pattern that the request reaches, or the prefix of a service, or `None` for the fallback.
+    /// So `/rooms/{id}` does not open `/rooms/mine`, and `/{*file}` opens no service at `/api`.
+    fn opens(&self, request: &HttpRequest, route: Option<&str>) -> bool {
+        let is_inside = |prefix| self.pattern.strip_prefix(prefix).is_some_and(|rest| rest.starts_with('/'));
+        // axum routes the raw path, and a file server would resolve `..`.
+        let (raw, decoded) = (request.path(), request.match_info().as_str());
+        let has_path = || self.paths.as_ref().is_some_and(|it| it.is_match(raw) && it.is_match(decoded));
+        self.has_method_of(request)
+            && decoded.split('/').all(|segment| segment != "..")
+            && (route == Some(&self.pattern) || route.is_none_or(is_inside) && has_path())
     }
 }
 
@@ -112,40 +130,34 @@ impl LoginGate {
         if let Some(IsCovered(known)) = request.extensions().get() {
             return *known;
         }
-        let lacks = |role: Option<CallerRole>| role.is_none_or(|role| !self.roles.grants(request, role));
+        let lacks = |role: CallerRole| !self.roles.grants(request, role);
         // The router matches the decoded path.
         let is_covered = match request.match_info().as_str() {
             path if ONLY_WITH_LOGIN.contains(&path) => true,
-            path if ALSO_WITH_LOGIN.contains(&path) => lacks(role_for(request.head())),
+            path if ALSO_WITH_LOGIN.contains(&path) => role_for(request.head()).is_none_or(lacks),
             path if is_reserved(path) => false,
-            _ => lacks(declared_role(request, CallerRole::Client).filter(|role| *role != CallerRole::Client)),
+            _ => declared_role(request, CallerRole::Client)
+                .is_some_and(|it| it == CallerRole::Client || lacks(it)),
         };
         request.extensions_mut().insert(IsCovered(is_covered));
         is_covered
     }
 
-    /// The pattern of the route decides, so that `/rooms/{id}` does not open `/rooms/mine`.
-    fn is_anonymous(&self, request: &HttpRequest) -> bool {
-        let method = if request.method() == Method::HEAD { &Method::GET } else { request.method() };
-        let (raw, decoded) = (request.path(), request.match_info().as_str());
-        let mut listed = self.anonymous.iter().filter(|it| [method, request.method()].contains(&&it.method));
-        // A file server would resolve this segment, and leave its directory.
-        if listed.clone().next().is_none() || decoded.split('/').any(|segment| segment == "..") {
+    pub(super) fn is_anonymous(&self, request: &HttpRequest) -> bool {
+        if !self.anonymous.iter().any(|it| it.has_method_of(request)) {
             return false;
         }
-        let of_actix = request.resource_map().match_pattern(decoded);
-        match of_actix.or_else(|| self.find_pattern.as_ref()?(request)) {
-            Some(pattern) => listed.any(|it| it.pattern == pattern),
-            // axum routes the raw path.
-            None => listed.any(|it| it.paths.is_match(raw) && it.paths.is_match(decoded)),
-        }
+        let of_actix = request.resource_map().match_pattern(request.match_info().as_str());
+        let route = of_actix.or_else(|| self.find_pattern.as_ref()?(request));
+        self.anonymous.iter().any(|it| it.opens(request, route.as_deref()))
     }
 
     /// Before its router runs, actix-web names the first route that matches the path, even one for another
     /// method. So a later route can have served the request.
     fn confirm_anonymous<B>(&self, response: ServiceResponse<B>) -> ServiceResponse<EitherBody<B>> {
-        let is_unlisted = |pattern: &String| self.anonymous.iter().all(|it| it.pattern != *pattern);
-        let Some(pattern) = response.request().match_pattern().filter(is_unlisted) else {
+        let request = response.request();
+        let is_unlisted = |route: &String| !self.anonymous.iter().any(|it| it.opens(request, Some(route)));
+        let Some(pattern) = request.match_pattern().filter(is_unlisted) else {
             return response.map_into_left_body();
         };
         let message =
@@ -155,29 +167,28 @@ impl LoginGate {
     }
 
     /// Only a refusal keeps its kind. After any other failure, the client may retry.
-    async fn identify(&self, headers: HeaderMap) -> Result<LoggedIn, ApiError> {
+    async fn identify(&self, headers: HeaderMap) -> Result<LoggedIn, Refusal> {
         let running = AssertUnwindSafe(async { (self.identify)(headers).await }).catch_unwind();
         let cause = match timeout(self.timeout, running).await {
             Ok(Ok(Ok(caller))) => return Ok(caller),
-            Ok(Ok(Err(Failure(error)))) if error.error.http_status() < 500 => {
-                return Err(ApiError { done: Done::No, ..error });
-            }
-            Ok(Ok(Err(failure))) => failure.0.message,
+            Ok(Ok(Err(refusal))) if refusal.error.error.http_status() < 500 => return Err(refusal.not_done()),
+            Ok(Ok(Err(failure))) => failure.error.message,
             Ok(Err(panic)) => report_panic(&Method::GET, LOGIN_PATH, &*panic).0.message,
             Err(_) => format!("it has taken more than {:?}", self.timeout),
         };
-        Err(ApiError::new(ErrorKind::Unavailable, format!("the login can't check the caller now: {cause}")))
+        Err(ApiError::new(ErrorKind::Unavailable, format!("the login can't check the caller now: {cause}"))
+            .into())
     }
 
     /// Returns `None` for an anonymous route.
-    async fn admit(&self, request: &HttpRequest) -> Result<Option<LoggedIn>, ApiError> {
+    async fn admit(&self, request: &HttpRequest) -> Result<Option<LoggedIn>, Refusal> {
         cors::check(&self.origins, request)?;
         let caller = match self.is_anonymous(request) {
             true => None,
             false => Some(self.identify(request.headers().clone()).await?),
         };
         if request.headers().keys().any(|name| name == SESSION_HEADER) {
-            return Err(ApiError::new(ErrorKind::Forbidden, NO_SESSIONS));
+            return Err(ApiError::new(ErrorKind::Forbidden, NO_SESSIONS).into());
         }
         Ok(caller)
     }
@@ -193,7 +204,7 @@ pub(crate) async fn require_login<B: MessageBody + 'static>(
     };
     let decision = match cors::preflight(&gate.origins, request.request()) {
         Some(response) => Err(response),
-        None => gate.admit(request.request()).await.map_err(|error| Failure(error).error_response()),
+        None => gate.admit(request.request()).await.map_err(Refusal::into_response),
     };
     let caller = match decision {
         Ok(Some(caller)) => caller,

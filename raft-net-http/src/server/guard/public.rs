@@ -22,6 +22,8 @@ pub struct PublicPaths {
     pub(super) login: Option<Arc<LoginGate>>,
     /// The bytes of unfinished bodies. Anonymous callers must not use up the budget of the other routes.
     used: Arc<AtomicUsize>,
+    /// The same for the callers that must pass the login before anything reads their body.
+    used_with_login: Arc<AtomicUsize>,
 }
 
 #[allow(missing_docs, reason = "the type is no part of the stable API")]
@@ -90,7 +92,8 @@ impl PublicPaths {
     }
 
     /// Returns the same limits with the budget of these paths.
-    pub(super) fn limits(&self, others: &Limits) -> Limits {
-        Limits { used: self.used.clone(), ..*others }
+    pub(super) fn limits(&self, others: &Limits, request: &HttpRequest) -> Limits {
+        let needs_login: bool = self.login.as_ref().is_some_and(|login| !login.is_anonymous(request));
+        Limits { used: if needs_login { &self.used_with_login } else { &self.used }.clone(), ..*others }
     }
 }

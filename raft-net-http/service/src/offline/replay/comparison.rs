@@ -103,5 +103,5 @@ impl Comparison {
 fn through_json(value: &[u8]) -> Option<Vec<u8>> {
     let mut text = String::new();
     json::write(value, true, &mut text, &mut |_, _| None).ok()?;
-    serde_json::from_str(&text).ok().map(|Packed(packed)| packed)
+    Packed::parse(&text).ok().map(|Packed(packed)| packed)
 }

@@ -1,0 +1,42 @@
+import assert from "node:assert/strict";
+import { createServer } from "node:http";
+import { buffer } from "node:stream/consumers";
+import { NoResult, connect } from "./client.mjs";
+
+const NOT_DONE = '{"error":"unavailable","message":"","done":"no"}';
+let [plan, seen] = [[], []];
+const server = createServer(async (request, response) => {
+    seen.push({ ...request.headers, body: (await buffer(request)).toString("latin1") });
+    const [status, text] = plan.shift() ?? [503];
+    if (status === "break") response.writeHead(200, { "content-length": 9 }).write("1", () => response.destroy());
+    else if (status !== "hang") response.writeHead(status, { location: "/login" }).end(text);
+});
+await new Promise(resume => server.listen(0, "127.0.0.1", resume));
+const urls = [`http://127.0.0.1:${server.address().port}/`];
+
+function call(responses, init, options) {
+    [plan, seen] = [responses, []];
+    return connect({ urls, attemptMs: 3000, ...options })("/path", init);
+}
+
+const form = new FormData();
+form.set("a", "b");
+const failures = [["break"], ["hang"], [302], [408], [429], [502, "<html>"], [504]];
+assert.equal(await (await call([...failures, [200, "done"]], { method: "put", body: form })).text(), "done");
+assert.equal(new Set(seen.map(it => it["idempotency-key"] + it["content-type"] + it.body)).size, 1);
+assert.match(seen[0]["idempotency-key"], /^\d+-\d+$/);
+
+assert.equal((await call([[503, NOT_DONE], [409]], { json: 1 })).status, 409);
+assert.equal((await call([[504], [404]])).status, 404);
+assert.equal(seen[0]["idempotency-key"], undefined);
+assert.equal((await call([[204]], { method: "DELETE" })).status, 204);
+const hasKey = error => error instanceof NoResult && error.key === seen[0]["idempotency-key"];
+await assert.rejects(call([[504], [401]], { json: 1 }, { token: () => "a" }), hasKey);
+await assert.rejects(call([], { json: 1 }, { deadlineMs: 500 }), hasKey);
+await assert.rejects(call([["hang"]], { json: 1, signal: AbortSignal.timeout(2000) }), hasKey);
+
+const tokens = ["old", "new", "new"];
+const resumed = { json: 1, headers: { "idempotency-key": "mine" } };
+assert.equal((await call([[401], [200]], resumed, { token: async () => tokens.shift() })).status, 200);
+assert.deepEqual(seen.map(it => it.authorization + it["idempotency-key"]), ["Bearer oldmine", "Bearer newmine"]);
+process.exit(0);
