@@ -113,7 +113,8 @@ fn losing_responses(node: String, status: &'static str) -> String {
     thread::spawn(move || {
         for mut stream in listener.incoming().map(Result::unwrap) {
             let (head, body) = (read_until(&mut stream, "\r\n\r\n"), read_until(&mut stream, "}"));
-            let is_kept = |line: &&str| ["Host", "Auth", "Idem", "Content-Type"].iter().any(|it| line.starts_with(it));
+            let is_kept =
+                |line: &&str| ["Host", "Auth", "Idem", "Content-Type"].iter().any(|it| line.starts_with(it));
             let headers: String = head.split_inclusive('\n').filter(is_kept).collect();
             wait_until(TIMEOUT, "the write", || {
                 send(&node, "POST /raft/v1/write", &headers, &body).starts_with("HTTP/1.1 200")

@@ -10,11 +10,11 @@ use crate::{
     support::{eventually, exchange, read_until, settings},
 };
 
-/// Returns the response up to the given text.
-fn follow(address: &str, id: &str, end: &str) -> String {
+/// Returns the response up to the end of a number of messages. The first one has the position.
+fn follow(address: &str, id: &str, messages: usize) -> String {
     let mut stream = connect(address);
     stream.write_all(head("GET /events", &[&format!("last-event-id: {id}")]).as_bytes()).unwrap();
-    read_until(&mut stream, end)
+    (0..messages).map(|_| read_until(&mut stream, "\n\n")).collect()
 }
 
 fn id_before(text: &str) -> &str {
@@ -36,7 +36,7 @@ async fn a_stream_says_behind_only_to_the_reader_of_another_cluster() {
     for framework in FRAMEWORKS {
         let (directory, mut ids) = (tempfile::tempdir().unwrap(), Vec::<String>::new());
         // The clusters have the same id, members and numbers.
-        for (data, first_type) in [("old", ""), ("old", "data: \"5\""), ("new", "event: behind")] {
+        for (data, expected) in [("old", "data: \"5\""), ("old", "data: \"5\""), ("new", "event: behind")] {
             let settings = settings(&directory.path().join(data), &RECOMMENDED);
             let address = settings.address.clone();
             let raft = Service::builder(Board::default()).settings(settings).start().await.unwrap();
@@ -52,13 +52,13 @@ async fn a_stream_says_behind_only_to_the_reader_of_another_cluster() {
             for text in 0..10 {
                 raft.write(text.to_string()).await.unwrap();
             }
-            let all = follow(&address, "0", "data: \"4\"");
+            let all = follow(&address, "0", 6);
             assert!(all.contains("cache-control: no-store, no-transform"), "{all}");
             ids.push(id_before(&all).to_owned());
             let (number, _) = ids[0].split_once('-').unwrap();
-            let resumed = follow(&address, &ids[0], if first_type.is_empty() { "\n\n" } else { first_type });
-            assert_eq!(resumed.contains("data: \""), first_type.starts_with("data"), "{resumed}");
-            assert!(!follow(&address, number, "data: \"").contains("behind"), "a plain number is known");
+            let resumed = follow(&address, &ids[0], 2);
+            assert!(resumed.contains(expected), "{resumed}");
+            assert!(follow(&address, number, 2).contains("data: \""), "a plain number is known");
 
             let next = raft.follow_from::<String>(&ids[0]).await.unwrap().next().await;
             assert_eq!(

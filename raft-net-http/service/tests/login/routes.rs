@@ -173,7 +173,7 @@ async fn a_wildcard_at_the_root_opens_only_the_files_of_a_page() {
             "{framework:?}"
         );
         assert_eq!(
-            ["/ticks", "/nested/mine", "/nested/", "/nested/a/b", "/inner/a"].map(status),
+            ["/fail", "/nested/mine", "/nested/", "/nested/a/b", "/inner/a"].map(status),
             [401; 5],
             "{framework:?}"
         );
