@@ -18,7 +18,10 @@ export class NoResult extends Error {
     }
 }
 
-/** Returns a function like `fetch` that takes a path. With `json`, it posts that value. */
+/**
+ * Returns a function like `fetch` that takes a path. With `json`, it posts that value.
+ * It repeats writes, so each route must use their key, as `/raft/v1/write` and `write_once` do.
+ */
 export function connect({ urls, token, attemptMs = 10_000, deadlineMs = 60_000 }: Cluster) {
     let current = 0;
     return async (path: string, { json, ...init }: RequestInit & { json?: unknown } = {}): Promise<Response> => {
@@ -37,22 +40,29 @@ export function connect({ urls, token, attemptMs = 10_000, deadlineMs = 60_000 }
             const [node, stop] = [current, new AbortController()];
             const timer = setTimeout(() => stop.abort(new Error("the attempt has timed out")), attemptMs);
             const signal = init.signal ? AbortSignal.any([init.signal, stop.signal]) : stop.signal;
-            let [cause, isFinal, pauseMs]: [unknown, boolean, number] = [null, false, 0];
+            const aborted = new Promise<never>((_, reject) => signal.addEventListener("abort", () => reject(signal.reason)));
+            const currentToken = () => Promise.race([aborted, Promise.resolve().then(token)]);
+            let [cause, isSent, isFinal, pauseMs]: [unknown, boolean, boolean, number] = [null, false, false, 0];
             try {
-                const used = await token?.();
+                const used = await currentToken();
                 if (used) headers.set("authorization", `Bearer ${used}`);
                 const url = urls[node].replace(/\/$/, "") + path;
-                const response = await fetch(url, { ...init, method, headers, body, signal, redirect: "error" });
+                isSent = true;
+                const response = await fetch(url, { ...init, method, headers, body, signal, redirect: "manual" });
                 const [{ status }, text] = [response, await response.clone().text()];
+                if (response.ok) return response;
                 const isTemporary = status === 408 || status === 429 || (status >= 500 && status !== 501);
-                isFinal = !isTemporary && !(status === 401 && used !== (await token?.()));
+                const done = text.match(/"done":"(no|yes|maybe)"/)?.[1] ?? (status < 400 || isTemporary ? "maybe" : "no");
+                isUnknown ||= key !== null && done !== "no";
+                isFinal = !isTemporary && !(status === 401 && used !== (await currentToken()));
                 // A refusal says nothing about an earlier attempt.
-                if (isFinal && (status < 400 || !isUnknown)) return response;
-                isUnknown ||= key !== null && isTemporary && !text.includes('"done":"no"');
+                if (isFinal && !isUnknown) return response;
                 cause = new Error(`status ${status}: ${text.slice(0, 500)}`, { cause: response });
                 pauseMs = 1000 * (Number(response.headers.get("retry-after")) || 0);
             } catch (error) {
-                [cause, isUnknown] = [error, key !== null];
+                cause = error;
+                // Only Node says that it could not connect.
+                isUnknown ||= key !== null && isSent && (error as any)?.cause?.code !== "ECONNREFUSED";
             } finally {
                 clearTimeout(timer);
             }

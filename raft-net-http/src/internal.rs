@@ -22,9 +22,11 @@ pub use crate::{
     server::{
         Embedded, OtherServer,
         guard::{
+            anonymous::Anonymous,
             body::{BodyBytesMax, UniformJson},
             cors::parse_origin,
-            login::{Anonymous, FindPattern, Identify, LoginGate, NO_SESSIONS},
+            login::{FindPattern, Identify, LoginGate, NO_SESSIONS},
+            login_layers::confirm_route,
             public::PublicPaths,
         },
     },

@@ -149,7 +149,8 @@ fn omissions(files: &[(String, String)]) -> Vec<String> {
     }
     let Libraries { hooks, adapters, .. } = &libraries;
     let (mut omitted, mut errors) = (BTreeSet::new(), Vec::new());
-    for Adapter { name, of_trait, items } in adapters {
+    // An `Interface` only names the types for a client, and wraps no state machine.
+    for Adapter { name, of_trait, items } in adapters.iter().filter(|it| it.name != "Interface") {
         let defined = Vec::from_iter(items.iter().filter_map(|it| hooks.get(it)).flatten().chain(items));
         let missing = hooks[of_trait].iter().filter(|hook| !defined.contains(hook));
         omitted.extend(missing.map(|hook| (name.as_str(), hook.as_str())));

@@ -257,7 +257,8 @@ impl ConnectOptions {
     /// for at most half the lifetime of a key. If it ends with an unknown outcome, its command can still be
     /// applied after later ones.
     ///
-    /// If the requests of the service differ from its commands, connect to an [`Interface`](crate::Interface).
+    /// If the requests of the service differ from its commands, connect to an
+    /// [`Interface`](crate::Interface).
     pub fn with_login<F, E>(mut self, token: impl Fn() -> F + Send + Sync + 'static) -> ConnectOptions
     where
         F: Future<Output = Result<String, E>> + Send + 'static,

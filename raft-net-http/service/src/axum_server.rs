@@ -80,11 +80,11 @@ fn patterns_of(router: &Router) -> FindPattern {
             |response: Response| Some(response.extensions().get::<MatchedPath>()?.as_str().to_owned());
         let (path, response) = (request.path(), probe(request.path()));
         if response.as_ref().is_some_and(|it| it.status() == StatusCode::NOT_FOUND) {
-            return None;
+            return Some(String::new());
         }
-        // Of a nested service, only the prefix has a pattern. No listed pattern opens the route `*`.
+        // Of a nested service, only the prefix has a pattern.
         let prefixes = path.match_indices('/').skip(1).take(SEGMENTS_MAX).map(|(end, _)| &path[..end]);
         let prefix = || prefixes.filter_map(|it| pattern(probe(it)?)).last();
-        Some(response.and_then(pattern).or_else(prefix).unwrap_or_else(|| "*".to_owned()))
+        response.and_then(pattern).or_else(prefix)
     })
 }

@@ -26,7 +26,7 @@ pub enum Defaults {
     /// | `initial_snapshot = true` | No later build or setting changes the initial state of a cluster. |
     /// | `log_archive = true` | With `backup_to`, `replay` can return to any recent moment. |
     /// | `uniform_json = true` | `StrictJson` accepts what the client routes accept, and has their errors. |
-    /// | `upload_bytes_max = "64MiB"` | Large requests take turns, so together they can't exhaust the memory. |
+    /// | `upload_bytes_max = "64MiB"` | Large requests share a memory budget. |
     /// | `feed_history = true` | A reader of an `EventStream` notices a cluster that was created anew. |
     ///
     /// It also makes `export` print whole floats as numbers, as with `--plain-floats`.

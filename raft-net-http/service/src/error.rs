@@ -28,8 +28,8 @@ impl Error {
         ApiError::new(kind, message).into()
     }
 
-    /// Sets the field `reason` of the response, such as `room_taken`. A client can then tell errors of one kind
-    /// apart without their messages. Avoid the names of [`Reason`](raft_actor_client::Reason).
+    /// Sets the field `reason` of the response, such as `room_taken`. A client can then tell errors of one
+    /// kind apart without their messages. Avoid the names of [`Reason`](raft_actor_client::Reason).
     #[must_use]
     pub fn with_reason(self, reason: &'static str) -> Error {
         Error { reason: Some(reason), ..self }

@@ -82,8 +82,9 @@ impl Login {
     /// not open the route `/rooms/mine`. In actix-web, add such a literal route before every route with
     /// the pattern, also those for other methods.
     ///
-    /// For a file server, another nested service or the fallback, write a whole path or a wildcard below its
-    /// prefix, such as `/assets/{*file}`. A wildcard opens all that this service has there.
+    /// For a file server, another nested service or axum's fallback, write a whole path or a wildcard below
+    /// its prefix, such as `/assets/{*file}`. A wildcard opens all that this service has there. A default
+    /// service of actix-web always needs the login.
     ///
     /// # Panics
     ///

@@ -10,7 +10,10 @@ use std::{
 use actix_web::{FromRequest, HttpRequest, dev::Payload, error::ErrorInternalServerError, web};
 use raft_actor::{BatchStateMachine, Queries, Sharded};
 use raft_actor_admin::Admin;
-use raft_net_http::{ShardApi, internal::Embedded};
+use raft_net_http::{
+    ShardApi,
+    internal::{Embedded, confirm_route},
+};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -43,9 +46,9 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// `command_of` checks it, and returns the command, in which it can record the caller. After an error,
     /// nothing reaches the log.
     ///
-    /// Each write needs an idempotency key, which the id of its caller owns. So batches of writes are refused.
-    /// `command_of` runs on a thread of the server, so it must not block. A rule that depends on the state
-    /// belongs in `apply`.
+    /// Each write needs an idempotency key, which the id of its caller owns. So a batch of writes is
+    /// refused. `command_of` runs on a thread of the server, so it must not block. A rule that depends on the
+    /// state belongs in `apply`.
     #[must_use = "only the returned handle serves these requests"]
     pub fn with_write_requests<C: Identity, R: Serialize + DeserializeOwned + 'static>(
         mut self,
@@ -279,6 +282,7 @@ impl<S: 'static, M: Sharded> FromRequest for ShardedService<S, M> {
 }
 
 fn handle_of<H: Clone + 'static>(request: &HttpRequest) -> Result<H, actix_web::Error> {
+    confirm_route(request).map_err(Error::from)?;
     Embedded::hold_node_for(request);
     request.app_data::<H>().cloned().ok_or_else(|| {
         let wanted: &str = type_name::<H>();

@@ -119,8 +119,8 @@ pub(super) async fn serve(
     let items = split(format, body.clone(), limits.items);
     if !items.as_ref().is_ok_and(|items| items.first().is_none_or(Result::is_ok)) {
         // A later line can be malformed by itself.
-        let first_line = body.split(|byte| *byte == b'\n').next().unwrap_or_default();
-        unread_forms::check(&request, format, first_line)?;
+        let first_line = body.trim_ascii_start().split(|byte| *byte == b'\n').next().unwrap_or_default();
+        unread_forms::check(&request, format.is_json(), first_line)?;
     }
     let items = items?;
     let allowance = Allowance::new(PRODUCED_BYTES_MAX);

@@ -11,12 +11,11 @@ use raft_actor_protocol::{ApiError, error::ErrorKind};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 
 use self::metered::Metered;
-use super::{Failure, uploads::Upload};
+use super::{
+    Failure,
+    uploads::{GROWTH_MAX, Upload},
+};
 use crate::server::guard::BodyBytesMax;
-
-/// The values of a request may need this multiple of `body_bytes_max`. A list of small objects, such as
-/// `{"x":1,"y":2}`, grows almost as much in a `serde_json::Value`.
-pub(super) const GROWTH_MAX: usize = 64;
 
 /// A small `body_bytes_max` does not lower the budget below this.
 const BYTES_MIN: usize = 64 << 20;

@@ -21,13 +21,18 @@ use raft_actor_protocol::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Body, Budget, Failure, Format, KeyHeader, Refusal, SessionHeaders, WholeFloats, check,
-    format::complete,
-    header, invalid,
-    requests::{QueryRequests, WriteRequests},
-    whole_floats,
+    Body, Budget, Failure, Format, KeyHeader, Refusal, SessionHeaders, WholeFloats, check, format::complete,
+    header, invalid, whole_floats,
 };
 use crate::auth::logged_in::LoggedIn;
+
+pub(super) type Convert<T> = Arc<dyn Fn(&Call, &LoggedIn, Body) -> Result<T, Refusal> + Send + Sync>;
+
+/// Application data. It returns a command, and the fingerprint of its request.
+pub(super) struct WriteRequests<C>(pub(super) Convert<(C, u64)>);
+
+/// Application data.
+pub(super) struct QueryRequests<Q>(pub(super) Convert<Q>);
 
 pub(super) struct Call {
     pub(super) request: HttpRequest,

@@ -20,7 +20,7 @@ use super::{
     budget::{Budget, Limited},
     invalid,
     json_fields::{self, wrong_value::explain},
-    unread_forms,
+    unread_forms::{self, unreadable},
     uploads::Upload,
     whole_floats,
 };
@@ -53,6 +53,10 @@ impl Format {
         }
     }
 
+    pub(super) fn is_json(self) -> bool {
+        matches!(self, Format::Json)
+    }
+
     /// Decodes a command or a query. An application with MessagePack can add fields, so a node that is not
     /// upgraded yet must not ignore one.
     pub(super) fn read_for<S: BatchStateMachine, T: Serialize + DeserializeOwned>(
@@ -72,7 +76,7 @@ impl Format {
     ) -> Result<T, Failure> {
         let body = complete(body)?;
         let decoded = Budget::of(request, body.len()).spend_on(body.len(), || self.read(&body));
-        decoded.or_else(|failure| unread_forms::check(request, self, &body).and(Err(failure)))
+        decoded.or_else(|failure| unread_forms::check(request, self.is_json(), &body).and(Err(failure)))
     }
 
     fn read<T: Serialize + DeserializeOwned>(self, body: &[u8]) -> Result<T, Failure> {
@@ -159,7 +163,7 @@ impl JsonRules {
             true => whole_floats::decode(json, &strict_json),
             false => strict_json(json),
         });
-        decoded.or_else(|failure| unread_forms::check_body(encoding, Format::Json, json).and(Err(failure)))
+        decoded.or_else(|failure| unread_forms::check_body(encoding, true, json).and(Err(failure)))
     }
 }
 
@@ -187,12 +191,6 @@ pub fn incomplete(is_too_large: bool, cause: &dyn fmt::Display) -> ApiError {
         true => ApiError::new(ErrorKind::TooLarge, message),
         false => invalid(format!("the request is incomplete: {cause}")),
     }
-}
-
-pub(super) const UNREADABLE: &str = "cannot read the request";
-
-pub(super) fn unreadable(cause: &dyn fmt::Display) -> Failure {
-    invalid(format!("{UNREADABLE}: {cause}")).into()
 }
 
 impl fmt::Display for Format {

@@ -9,16 +9,11 @@ use actix_web::web;
 use raft_actor::{BatchStateMachine, Queries};
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Body, Call, Refusal, key::fingerprint};
-use crate::auth::logged_in::LoggedIn;
-
-type Convert<T> = Arc<dyn Fn(&Call, &LoggedIn, Body) -> Result<T, Refusal> + Send + Sync>;
-
-/// Application data. It returns a command, and the fingerprint of its request.
-pub(super) struct WriteRequests<C>(pub(super) Convert<(C, u64)>);
-
-/// Application data.
-pub(super) struct QueryRequests<Q>(pub(super) Convert<Q>);
+use super::{
+    Refusal,
+    call::{Convert, QueryRequests, WriteRequests},
+    key::fingerprint,
+};
 
 /// The application's function for one route. This type is public only for `raft-service`.
 #[derive(Clone)]

@@ -6,7 +6,9 @@
 use std::sync::Arc;
 
 use actix_web::{
-    HttpRequest, HttpResponse, Resource, Route, guard,
+    HttpRequest, HttpResponse, Resource, Route,
+    error::InternalError,
+    guard,
     http::header::{HeaderName, HeaderValue},
     middleware::DefaultHeaders,
     web,
@@ -23,9 +25,8 @@ use raft_actor_protocol::{
 use super::{
     Answer, Body, Budget, Failure, Format, KeyHeader, batch,
     call::{Call, Operation},
-    check_cluster,
-    format::UNREADABLE,
-    query_answer, unread_forms,
+    check_cluster, query_answer,
+    unread_forms::{self, UNREADABLE},
 };
 use crate::{RequestGuard, common::head::get_or_head};
 
@@ -142,13 +143,20 @@ async fn serve(
     let bytes = body.as_ref().cloned().unwrap_or_default();
     let (budget, key) = (Budget::reserved_for(&request, bytes.len()).await?, KeyHeader::of(&request));
     let call = Call { request: request.clone(), format, item: None, budget, key };
-    match operation(call, body).await {
-        Ok(reply) => Ok(reply.into_response(format)),
-        Err(refusal) if refusal.error.message.starts_with(UNREADABLE) => {
-            unread_forms::check(&request, format, &bytes)?;
-            Ok(refusal.into_response())
-        }
-        Err(refusal) => Ok(refusal.into_response()),
+    let refusal = match operation(call, body).await {
+        Ok(reply) => return Ok(reply.into_response(format)),
+        Err(refusal) => refusal,
+    };
+    if refusal.error.message.starts_with(UNREADABLE) {
+        unread_forms::check(&request, format.is_json(), &bytes)?;
+    }
+    // Middleware can log the error that a response has.
+    match refusal.reason {
+        None => Err(Failure(refusal.error)),
+        Some(_) => Ok(HttpResponse::from_error(InternalError::from_response(
+            refusal.error.clone(),
+            refusal.into_response(),
+        ))),
     }
 }
 

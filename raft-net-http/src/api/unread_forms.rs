@@ -1,20 +1,25 @@
 //! Names the form of a body that no route reads. The decoder would only complain about its first byte.
 
+use std::fmt;
+
 use actix_web::{HttpRequest, http::header::CONTENT_ENCODING};
 
-use super::{
-    Failure,
-    format::{Format, unreadable},
-};
+use super::{Failure, invalid};
 use crate::common::media::BYTE_ORDER_MARK;
 
-/// Fails if the form explains why the body can't be decoded. Call this only after the decoder has failed.
-pub(super) fn check(request: &HttpRequest, format: Format, body: &[u8]) -> Result<(), Failure> {
-    check_body(request.headers().get(CONTENT_ENCODING).map(|it| it.as_bytes()), format, body)
+pub(super) const UNREADABLE: &str = "cannot read the request";
+
+pub(super) fn unreadable(cause: &dyn fmt::Display) -> Failure {
+    invalid(format!("{UNREADABLE}: {cause}")).into()
 }
 
-pub(super) fn check_body(encoding: Option<&[u8]>, format: Format, body: &[u8]) -> Result<(), Failure> {
-    let (is_json, text) = (matches!(format, Format::Json), str::from_utf8(body));
+/// Fails if the form explains why the body can't be decoded. Call this only after the decoder has failed.
+pub(super) fn check(request: &HttpRequest, is_json: bool, body: &[u8]) -> Result<(), Failure> {
+    check_body(request.headers().get(CONTENT_ENCODING).map(|it| it.as_bytes()), is_json, body)
+}
+
+pub(super) fn check_body(encoding: Option<&[u8]>, is_json: bool, body: &[u8]) -> Result<(), Failure> {
+    let text = str::from_utf8(body);
     // With a feature of actix-web, the server has decompressed the body, and kept the header.
     let is_plain = is_json && text.is_ok_and(|text| text.starts_with(|it: char| "{[\" \t\r\n".contains(it)));
     let encoding = encoding.filter(|it| !is_plain && !it.is_empty() && !it.eq_ignore_ascii_case(b"identity"));

@@ -18,8 +18,11 @@ use tokio::{
     time::timeout,
 };
 
-use super::budget::GROWTH_MAX;
 use crate::{auth::logged_in::LoggedIn, server::guard::PublicPaths};
+
+/// The values of a request may need this multiple of `body_bytes_max`. A list of small objects, such as
+/// `{"x":1,"y":2}`, grows almost as much in a `serde_json::Value`.
+pub(super) const GROWTH_MAX: usize = 64;
 
 /// A smaller body never waits.
 const SMALL_BYTES: usize = 16 << 10;

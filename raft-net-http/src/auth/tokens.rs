@@ -124,7 +124,8 @@ impl Tokens {
         if found.0 == Token::Unknown
             && self.0.log_limit.lock().unwrap_or_else(PoisonError::into_inner).allows(Instant::now())
         {
-            tracing::warn!(target: LOG_TARGET, address = ?request.peer_addr, "a caller uses an unknown token");
+            let address = request.peer_addr;
+            tracing::warn!(target: LOG_TARGET, ?address, "a caller uses an unknown token");
         }
         found
     }

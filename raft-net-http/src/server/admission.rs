@@ -198,7 +198,7 @@ impl ClientCount for Admission {
         is_full.then(|| {
             format!(
                 "The node has reached its limit of {limit} client connections in the last minute. Further \
-                 clients get status 503. Raise its limit on open files, or spread the clients over more nodes."
+                 clients get status 503. Raise its limit on open files, or add nodes for the clients."
             )
         })
     }

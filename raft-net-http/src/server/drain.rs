@@ -64,8 +64,7 @@ impl Drain {
         B: MessageBody + 'static,
     {
         let is_probe: bool = self.has_begun.load(SeqCst) && request.path() == "/readyz";
-        // actix-web closes the connection of a request that offers an upgrade, but does not say so.
-        let offers_upgrade: bool = request.head().connection_type() == ConnectionType::Upgrade;
+        let offers_upgrade: bool = offers_upgrade(&request);
         let pending: Pending = Pending::new(self);
         let responding = if is_probe { Err(request) } else { Ok(service.call(request)) };
         async move {
@@ -92,6 +91,11 @@ impl Drain {
             Ok(response)
         }
     }
+}
+
+/// actix-web closes the connection of such a request, but does not say so.
+fn offers_upgrade(request: &ServiceRequest) -> bool {
+    request.head().connection_type() == ConnectionType::Upgrade
 }
 
 fn closing(error: Error) -> Error {

@@ -22,9 +22,11 @@
 //! let server = HttpServer::new(move || App::new().wrap(guard.clone()));
 //! ```
 
+pub(crate) mod anonymous;
 pub(crate) mod body;
 pub(crate) mod cors;
 pub(crate) mod login;
+pub(crate) mod login_layers;
 mod origin;
 pub(crate) mod public;
 mod revocation;

@@ -32,7 +32,10 @@ use super::{
     connections,
     drain::Drain,
     exit::report,
-    guard::{BodyBytesMax, cors::add_cors_headers, login::require_login},
+    guard::{
+        BodyBytesMax,
+        login_layers::{add_cors_headers, require_login},
+    },
     hangup::Credentials,
     old_clients::avoid_chunks,
     other_server::Running,

@@ -236,8 +236,8 @@ table! {
         "In a Service, serve /raft/v1/write, /raft/v1/session and /raft/v1/query although the program has\n\
          not opened them. By default, this is false with the recommended defaults, and true without them.";
     new("uniform_json", "false") => uniform_json: values.flag(name),
-        "In a Service, let StrictJson and the client routes accept a byte order mark, and 2.0 for an integer.\n\
-         A body that is too large or too slow gets a JSON error. Middleware must know these forms.";
+        "In a Service, let StrictJson accept a byte order mark. It and the client routes accept 2.0 for an\n\
+         integer. A body that is too large or too slow gets a JSON error.";
     new("upload_bytes_max", "0") => upload_bytes_max: values.size(name, 0),
         "In a Service, a request above 16 KiB waits up to 2 seconds while the decoded values of others need\n\
          this much memory. Anonymous callers have a separate budget of this size. 0 means no limit.";

@@ -1,4 +1,4 @@
-//! The clients: writers with sessions or a login, a reader on each node, readers of the feed, and the webhook.
+//! The clients: writers with sessions or a login, readers of each node and the feed, and the webhook.
 
 use std::{
     io::{BufRead, BufReader},

@@ -152,7 +152,8 @@ fn each_write_counts_once_over_tls_across_kills_and_a_refreshed_token() {
         refresh = lambda request: request.headers.update({'authorization': f'Bearer {next(tokens)}'})\n\
         for client in clients: client.get_httpx_client().event_hooks['request'].append(refresh)\n\
         for seat in itertools.takewhile(lambda _: not os.path.exists('done'), itertools.count()):\n    \
-        assert write_once(clients, CommandHold(type_='hold', seat=str(seat), seconds=600)).type_ == 'held'\n    \
+        hold = CommandHold(type_='hold', seat=str(seat), seconds=600)\n    \
+        assert write_once(clients, hold).type_ == 'held'\n    \
         print(file=open('progress', 'a'))\n";
     let mut python = Command::new("python3");
     python.args(["-c", &[block("def write_once"), block("API_URLS"), load].concat()]);

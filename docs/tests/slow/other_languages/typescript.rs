@@ -11,7 +11,8 @@ use super::{TIMEOUT, run, start_template, template};
 fn compile(nodes: &Processes) -> String {
     run(
         nodes,
-        "tsc --strict --erasableSyntaxOnly --target es2022 --lib es2022,dom --outDir . $EXAMPLES/../client.ts",
+        "tsc --strict --erasableSyntaxOnly --target es2022 --lib es2022,dom \
+         --outDir . $EXAMPLES/../client.ts",
     );
     fs::read_to_string(nodes.path("client.js")).unwrap()
 }
@@ -22,7 +23,8 @@ const WRITES: &str = "
         let attempts = 0;
         const call = connect({ urls, token: () => (attempts++ % 2 ? 'ada-token' : 'new-token') });
         for (let seat = 0; ; seat++) {
-            const response = await call('/raft/v1/write', { json: { type: 'hold', seat: name + seat, seconds: 600 } });
+            const json = { type: 'hold', seat: name + seat, seconds: 600 };
+            const response = await call('/raft/v1/write', { json });
             const text = await response.text();
             if (!text.includes('held')) throw new Error(text);
             report();

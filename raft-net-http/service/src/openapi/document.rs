@@ -106,7 +106,7 @@ fn error_schema() -> Value {
                 "enum": ["no", "yes", "maybe"],
                 "description": "Whether this attempt was applied.",
             },
-            "reason": { "type": "string", "description": "The cause, if it has a name.", "examples": ["not_yet"] },
+            "reason": { "type": "string", "description": "The name of the cause, such as `not_yet`." },
             "leader": { "type": "integer", "description": "The leader, if it is another node." },
         },
     })

@@ -56,7 +56,7 @@ async fn a_stream_says_behind_only_to_the_reader_of_another_cluster() {
             assert!(all.contains("cache-control: no-store, no-transform"), "{all}");
             ids.push(id_before(&all).to_owned());
             let (number, _) = ids[0].split_once('-').unwrap();
-            let resumed = follow(&address, &ids[0], 2);
+            let resumed = follow(&address, &ids[0], if data == "new" { 1 } else { 2 });
             assert!(resumed.contains(expected), "{resumed}");
             assert!(follow(&address, number, 2).contains("data: \""), "a plain number is known");
 

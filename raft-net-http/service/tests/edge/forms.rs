@@ -69,6 +69,10 @@ async fn the_error_names_a_form_that_no_route_reads() {
                 );
             }
         }
+        let lines = format!("\nwrong\n{{\"body\":{ADD}}}\n");
+        assert!(
+            node.send(WRITE, &["content-type: application/jsonl"], &lines).body.contains(r#""result":1"#)
+        );
         assert!(node.send(WRITE, &[JSON], "").body.contains("is empty"));
         assert!(node.send(WRITE, &[JSON, forms[0].0], r#"{"type":"Sub"}"#).body.contains("unknown variant"));
         let packed = "content-type: application/vnd.raft-actor.msgpack";

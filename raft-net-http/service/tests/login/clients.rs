@@ -90,8 +90,8 @@ async fn a_client_that_does_not_fit_the_login_learns_why() {
         (raft_service::connect::<Bank>([&other.address], options("ada")).await.map(drop), "has no login"),
         (raft_service::connect_named::<Bank>(&addresses, "a", options("ada")).await.map(drop), "no named"),
     ] {
-        let is_refused = matches!(&result, Err(ClientError::Refused(WriteError::Rejected { reason })) if reason.contains(cause));
-        assert!(is_refused, "{result:?}");
+        let Err(ClientError::Refused(WriteError::Rejected { reason })) = result else { panic!("{result:?}") };
+        assert!(reason.contains(cause), "{reason}");
     }
     let result = raft_service::connect_sharded::<Bank>(&addresses, wrong).await;
     assert!(matches!(result, Err(ReadError::Rejected { .. })), "{result:?}");

@@ -5,12 +5,12 @@ use std::{
     process::ExitCode,
 };
 
-use raft_service::raft_actor_client::CallerRole;
+use raft_service::{Consistency, raft_actor_client::CallerRole};
 
 use super::*;
 use crate::{
     public_routes::{connect_anonymously, create_certificates, token_file},
-    support::{Single, head, read_until, settings},
+    support::{Counters, Single, add, head, read_until, settings},
 };
 
 /// Each route for clients, with its body, and the status for a caller with a login.
@@ -133,20 +133,30 @@ async fn only_a_conversion_opens_a_route_and_a_login_that_cannot_decide_gives_50
     tokio::spawn(raft.with_command_check(|_, _| Ok(())).serve(|app| {
         app.route("/api/rooms/{id}", web::post().to(me))
             .route("/api/rooms/mine", web::get().to(async || "a secret"))
+            .route(
+                "/api/rooms/add",
+                web::get().to(async |raft: Service<Counters>| raft.write(add("a", 1)).await.map(|_| "")),
+            )
             .route("/api/rooms/{id}", web::get().to(me))
             .route("/text", web::get().to(async |user: Caller<String>| user.0));
     }));
-    let add = r#"{"type":"Add","key":"a","amount":1}"#;
+    let command = r#"{"type":"Add","key":"a","amount":1}"#;
     for (request, body, status, cause) in [
-        (WRITE, add, 403, "with_write_requests"),
+        (WRITE, command, 403, "with_write_requests"),
         (QUERY, r#""a""#, 403, "with_query_requests"),
         ("GET /api/rooms/7", "", 401, "no login runs"),
         ("GET /api/rooms/mine", "", 501, "hides the route"),
+        ("GET /api/rooms/add", "", 501, "hides the route"),
         ("GET /text", "", 501, "another type"),
     ] {
         let refusal = node.send(request, &[ADA, JSON, "idempotency-key: 1"], body);
         assert!(refusal.status == status && refusal.body.contains(cause), "{refusal:?}");
     }
+    crate::sharded::until(async || node.raft.write(add("b", 1)).await.is_ok()).await;
+    assert!(
+        node.raft.read_with(Consistency::Local, |it| !it.0.contains_key("a")).await.unwrap(),
+        "the hidden handler has not run"
+    );
     for (token, cause) in [("down", "provider is down"), ("panic", "panicked"), ("hang", "more than 2s")] {
         let refusal = node.send("GET /text", &[&format!("authorization: Bearer {token}.1")], "");
         assert!(refusal.status == 503 && refusal.json()["done"] == "no", "{refusal:?}");
@@ -162,7 +172,10 @@ async fn a_wildcard_at_the_root_opens_only_the_files_of_a_page() {
         match framework {
             Framework::Axum => tokio::spawn(raft.serve_axum(router())),
             Framework::Actix => tokio::spawn(raft.serve(|app| {
-                actix_routes(app.service(Files("/nested")).service(Files("/inner")));
+                actix_routes(
+                    app.service(Files("/nested"))
+                        .service(web::scope("/inner").default_service(web::to(async || "inner"))),
+                );
                 app.service(Files(""));
             })),
         };

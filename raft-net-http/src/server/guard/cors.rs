@@ -3,17 +3,13 @@
 //! A browser adds its cookies to the requests of any page, so CORS headers alone would allow CSRF.
 
 use actix_web::{
-    Error, HttpRequest, HttpResponse,
-    dev::{Service, ServiceRequest, ServiceResponse},
-    error::InternalError,
+    HttpRequest, HttpResponse,
     http::{
         Method, Uri,
         header::{self, HOST, HeaderMap, HeaderValue, ORIGIN},
     },
 };
 use raft_actor_protocol::{ApiError, error::ErrorKind};
-
-use super::login::LoginGate;
 
 /// Returns an origin as browsers spell it. This function is public only for `raft-service`.
 pub fn parse_origin(text: &str) -> Result<String, String> {
@@ -33,7 +29,7 @@ pub fn parse_origin(text: &str) -> Result<String, String> {
     Ok(origin.strip_suffix(default_port).unwrap_or(origin).to_owned())
 }
 
-fn listed<'a>(origins: &[String], request: &'a HttpRequest) -> Option<&'a HeaderValue> {
+pub(super) fn listed<'a>(origins: &[String], request: &'a HttpRequest) -> Option<&'a HeaderValue> {
     request.headers().get(ORIGIN).filter(|origin| origins.iter().any(|it| *origin == it))
 }
 
@@ -69,34 +65,7 @@ pub(super) fn preflight(origins: &[String], request: &HttpRequest) -> Option<Htt
     Some(response.insert_header((header::ACCESS_CONTROL_MAX_AGE, 7200)).finish())
 }
 
-/// The middleware. It is outside all others, so that a page can also read their refusals.
-pub(crate) fn add_cors_headers<S, B>(
-    request: ServiceRequest,
-    service: &S,
-) -> impl Future<Output = Result<ServiceResponse<B>, Error>> + use<S, B>
-where
-    S: Service<ServiceRequest, Response = ServiceResponse<B>, Error = Error>,
-{
-    let gate = LoginGate::of(request.request()).filter(|gate| !gate.origins.is_empty());
-    let origin = gate.map(|gate| listed(&gate.origins, request.request()).cloned());
-    let responding = service.call(request);
-    async move {
-        match (responding.await, origin) {
-            (result, None) => result,
-            (Ok(mut response), Some(origin)) => {
-                add_to(response.headers_mut(), origin);
-                Ok(response)
-            }
-            (Err(error), Some(origin)) => {
-                let mut response = error.error_response();
-                add_to(response.headers_mut(), origin);
-                Err(InternalError::from_response(error, response).into())
-            }
-        }
-    }
-}
-
-fn add_to(headers: &mut HeaderMap, origin: Option<HeaderValue>) {
+pub(super) fn add_to(headers: &mut HeaderMap, origin: Option<HeaderValue>) {
     // A cache must not give a page the response to a request from elsewhere.
     headers.append(header::VARY, HeaderValue::from_static("origin"));
     let Some(origin) = origin else { return };

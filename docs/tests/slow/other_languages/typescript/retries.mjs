@@ -21,7 +21,7 @@ function call(responses, init, options) {
 
 const form = new FormData();
 form.set("a", "b");
-const failures = [["break"], ["hang"], [302], [408], [429], [502, "<html>"], [504]];
+const failures = [["break"], ["hang"], [408], [429], [502, "<html>"], [504]];
 assert.equal(await (await call([...failures, [200, "done"]], { method: "put", body: form })).text(), "done");
 assert.equal(new Set(seen.map(it => it["idempotency-key"] + it["content-type"] + it.body)).size, 1);
 assert.match(seen[0]["idempotency-key"], /^\d+-\d+$/);
@@ -32,8 +32,15 @@ assert.equal(seen[0]["idempotency-key"], undefined);
 assert.equal((await call([[204]], { method: "DELETE" })).status, 204);
 const hasKey = error => error instanceof NoResult && error.key === seen[0]["idempotency-key"];
 await assert.rejects(call([[504], [401]], { json: 1 }, { token: () => "a" }), hasKey);
+for (const response of [[303], [410, '{"done":"yes"}'], [409, '{"done":"maybe"}']]) {
+    await assert.rejects(call([response], { json: 1 }), hasKey);
+}
+await assert.rejects(call([], { json: 1 }, { token: () => new Promise(() => {}), attemptMs: 50, deadlineMs: 50 }), NoResult);
 await assert.rejects(call([], { json: 1 }, { deadlineMs: 500 }), hasKey);
 await assert.rejects(call([["hang"]], { json: 1, signal: AbortSignal.timeout(2000) }), hasKey);
+
+// The server listens on another address of this port.
+assert.equal((await call([[409]], { json: 1 }, { urls: [urls[0].replace("0.0.1", "0.0.2"), urls[0]] })).status, 409);
 
 const tokens = ["old", "new", "new"];
 const resumed = { json: 1, headers: { "idempotency-key": "mine" } };
