@@ -40,8 +40,14 @@ export function connect({ urls, token, attemptMs = 10_000, deadlineMs = 60_000 }
             const [node, stop] = [current, new AbortController()];
             const timer = setTimeout(() => stop.abort(new Error("the attempt has timed out")), attemptMs);
             const signal = init.signal ? AbortSignal.any([init.signal, stop.signal]) : stop.signal;
-            const aborted = new Promise<never>((_, reject) => signal.addEventListener("abort", () => reject(signal.reason)));
-            const currentToken = () => Promise.race([aborted, Promise.resolve().then(token)]);
+            const currentToken = () =>
+                new Promise<string | void>((resolve, reject) => {
+                    signal.throwIfAborted();
+                    const abort = () => reject(signal.reason);
+                    signal.addEventListener("abort", abort);
+                    const fetched = Promise.resolve().then(token).then(resolve, reject);
+                    fetched.finally(() => signal.removeEventListener("abort", abort));
+                });
             let [cause, isSent, isFinal, pauseMs]: [unknown, boolean, boolean, number] = [null, false, false, 0];
             try {
                 const used = await currentToken();
@@ -54,6 +60,7 @@ export function connect({ urls, token, attemptMs = 10_000, deadlineMs = 60_000 }
                 const isTemporary = status === 408 || status === 429 || (status >= 500 && status !== 501);
                 const done = text.match(/"done":"(no|yes|maybe)"/)?.[1] ?? (status < 400 || isTemporary ? "maybe" : "no");
                 isUnknown ||= key !== null && done !== "no";
+                isSent = false;
                 isFinal = !isTemporary && !(status === 401 && used !== (await currentToken()));
                 // A refusal says nothing about an earlier attempt.
                 if (isFinal && !isUnknown) return response;

@@ -83,8 +83,8 @@ impl Login {
     /// the pattern, also those for other methods.
     ///
     /// For a file server, another nested service or axum's fallback, write a whole path or a wildcard below
-    /// its prefix, such as `/assets/{*file}`. A wildcard opens all that this service has there. A default
-    /// service of actix-web always needs the login.
+    /// its prefix, such as `/assets/{*file}`. A wildcard opens all that this service has there. No pattern
+    /// opens a default service of actix-web, but a file server can pass a request on to it.
     ///
     /// # Panics
     ///

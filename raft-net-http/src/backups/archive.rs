@@ -19,7 +19,10 @@ mod watch;
 
 use std::{io, sync::Arc, thread, time::Duration};
 
-use raft_actor::{node::AnyNode, types::ClusterId};
+use raft_actor::{
+    node::AnyNode,
+    types::{ClusterId, LogIndex},
+};
 use tokio::runtime::Builder;
 
 pub(super) use self::history::{delete_expired, last_command};
@@ -42,6 +45,8 @@ impl Archiver {
     /// The threads end with the node. `pause` is the shortest time between two backups that close a gap.
     pub(super) fn start(self, interval: Duration, pause: Duration) -> io::Result<()> {
         self.shared.state().begin(interval, pause);
+        // A purge waits only for an archive that runs, and can precede the first survey.
+        self.node.record_archived(LogIndex(0));
         let threads = [("raft-archive", upload::run as fn(&_, &_)), ("raft-marks", watch::run)];
         for (name, run) in threads {
             let (archiver, runtime) = (self.clone(), Builder::new_current_thread().enable_time().build()?);

@@ -305,3 +305,16 @@ async fn without_the_setting_something_else_may_have_the_name_of_the_archive() {
     assert!(!node.get("/raft/v1/cluster").contains("backups_not_deleted"));
     node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_purge_right_after_a_start_waits_for_the_archive() {
+    // The first survey comes up to a tick after the first applied entry.
+    for _ in 0..5 {
+        let folder = Folder::new();
+        let node = Running::start(&folder, house::<Price>(), "data", &[]).await;
+        node.await_health(|_| true);
+        node.file([open("vase", LONG)]).await;
+        assert!(!named(&folder.path("backups/archive"), "log").is_empty());
+        node.stop().await;
+    }
+}

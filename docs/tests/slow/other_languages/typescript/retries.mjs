@@ -36,6 +36,10 @@ for (const response of [[303], [410, '{"done":"yes"}'], [409, '{"done":"maybe"}'
     await assert.rejects(call([response], { json: 1 }), hasKey);
 }
 await assert.rejects(call([], { json: 1 }, { token: () => new Promise(() => {}), attemptMs: 50, deadlineMs: 50 }), NoResult);
+await assert.rejects(call([], { signal: AbortSignal.abort() }, { token: () => new Promise(() => {}) }), NoResult);
+let refreshes = 0;
+const failsOnce = () => (++refreshes === 2 ? Promise.reject(new Error("no token")) : "a");
+assert.equal((await call([[401], [409]], { json: 1 }, { token: failsOnce })).status, 409);
 await assert.rejects(call([], { json: 1 }, { deadlineMs: 500 }), hasKey);
 await assert.rejects(call([["hang"]], { json: 1, signal: AbortSignal.timeout(2000) }), hasKey);
 
