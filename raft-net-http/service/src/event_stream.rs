@@ -130,7 +130,9 @@ impl EventStream {
     {
         let (first, state) = match reader {
             // This reader has an id from another history, and gets `behind` at once.
-            Ok(reader) if reader.last_number() == u64::MAX => (RETRY.to_owned(), Some((reader, select))),
+            Ok(reader) if reader.last_number() == u64::MAX && reader.id_in_stream().contains('-') => {
+                (RETRY.to_owned(), Some((reader, select)))
+            }
             Ok(reader) => (RETRY.to_owned() + &numbered("position", &reader), Some((reader, select))),
             Err(error) => (RETRY.to_owned() + &failure(&error), None),
         };

@@ -53,7 +53,7 @@ fn each_write_counts_once_over_tls_across_kills() {
             let in_browser = browser.run("return count");
             [
                 fs::metadata(&progress).map_or(0, |it| it.len()),
-                in_browser.as_u64().expect(&in_browser.to_string()),
+                in_browser.as_u64().unwrap_or_else(|| panic!("{in_browser}")),
             ]
         };
         let before = counts();

@@ -96,7 +96,7 @@ pub fn read(file: &Path) -> Result<String, CredentialError> {
             Ok(token.to_owned())
         }
         _ => Err(at(file)(
-            "the file must contain only one token, such as the one that `raftctl token new` has printed",
+            "the file must contain only the token, such as the one that `raftctl token new` has printed",
         )),
     }
 }

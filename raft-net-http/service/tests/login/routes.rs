@@ -226,7 +226,7 @@ async fn the_login_also_guards_the_routes_beside_another_server() {
         .clone()
         .with_login(login(Arc::default()))
         .with_query_requests(|user: User, ()| Ok(user.name));
-    tokio::spawn(raft.serve_beside(async |stop| Ok::<_, String>(stop.await)));
+    tokio::spawn(raft.serve_beside(|stop| futures_util::FutureExt::map(stop, Ok::<(), String>)));
     assert_eq!(node.send(QUERY, &[JSON], "null").status, 401);
     assert_eq!(call(&node.address, QUERY, &[JSON, ADA], "null").parts(), (200, "null\n"));
 }
