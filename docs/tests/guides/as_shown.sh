@@ -24,4 +24,4 @@ awk '
         for (name in blocks) if (!(name in listed)) fail("add @show or @skip for " name)
         exit failed
     }
-' {service,state-machine,reads,clients,retries,time,feed,shards}.md ../../tests/guides/as_shown.rs.in
+' {service,login,state-machine,reads,clients,retries,time,feed,shards}.md ../../tests/guides/as_shown.rs.in
