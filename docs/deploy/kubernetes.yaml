@@ -82,8 +82,9 @@ spec:
         - name: node
           image: raft-example
           # Kubernetes first evicts the pods that use more than they request. Raise the memory and the quota together.
+          # 2Gi of this are for a full table of idempotency keys with their outputs, during a snapshot transfer.
           resources:
-            requests: { cpu: 500m, memory: 1Gi }
+            requests: { cpu: 500m, memory: 3Gi }
           securityContext:
             allowPrivilegeEscalation: false
             capabilities:
@@ -120,7 +121,7 @@ spec:
             # Kubernetes sends SIGTERM while the service still routes to the pod, so keep serving for a while.
             - name: RAFT_DRAIN_PERIOD_MS
               value: "5000"
-            # A quarter of the memory.
+            # A quarter of the memory that the keys leave.
             - name: RAFT_QUOTA_BACKEND_BYTES
               value: "268435456"
             - name: RAFT_CERTS

@@ -239,6 +239,9 @@ tests:
       - { series: 'raft_commit_index{job="a",instance="1"}', values: 20000x20 }
       - { series: 'raft_applied_index{job="a",instance="1"}', values: 1x20 }
       - { series: 'raft_refused_total{job="a",instance="1"}', values: 0+5x20 }
+      - { series: 'raft_keys_full_ratio{job="a",instance="1",limit="all"}', values: 0.8x20 }
+      - { series: 'raft_keys_full_ratio{job="a",instance="2",limit="all"}', values: 0.79x20 }
+      - { series: 'raft_keys_refused_total{job="a",instance="1",limit="user"}', values: 0+5x20 }
       - { series: 'raft_disk_flush_seconds_bucket{job="a",instance="1",le="0.2"}', values: 0x20 }
       - { series: 'raft_disk_flush_seconds_bucket{job="a",instance="1",le="+Inf"}', values: 0+5x20 }
     promql_expr_test:
@@ -248,4 +251,5 @@ tests:
           - { labels: '{alertname="RaftNodeBehind"}', value: 1 }
           - { labels: '{alertname="RaftSlowStateMachine"}', value: 1 }
           - { labels: '{alertname="RaftOverloaded"}', value: 1 }
+          - { labels: '{alertname="RaftKeysFilling"}', value: 2 }
           - { labels: '{alertname="RaftSlowDisk"}', value: 1 }

@@ -42,7 +42,7 @@ use crate::{
 };
 
 pub(crate) mod built_in;
-mod keyed;
+pub(crate) mod keyed;
 mod producer;
 mod queries;
 mod received;

@@ -179,10 +179,16 @@ pub struct Config {
     /// counts. `None` means an hour. Default: None.
     pub idempotency_key_lifetime: Option<Duration>,
     /// Maximum number of idempotency keys. Writes with further keys are refused. At least 1. With shards, the
-    /// limit applies to each shard. `None` means 500,000. Default: None.
+    /// limit applies to each shard. `None` means 500,000, but see `fair_key_limits`. Default: None.
     pub idempotency_keys_max: Option<u64>,
     /// The same limit for the keys of one user. `None` means 10,000. Default: None.
     pub idempotency_user_keys_max: Option<u64>,
+    /// Keep the last eighth of `idempotency_keys_max` for users with few keys. Its `None` then means four
+    /// million, which shards divide down to 572,000 each. A user has no limit by default. Default: false.
+    pub fair_key_limits: bool,
+    /// Let the store of a `Service` pack its idempotency keys, which is faster. Releases before 0.1.6 refuse
+    /// such a database. After a change, the first new entry converts it. Default: false.
+    pub packed_keys: bool,
     /// The directory with a certificate of a public CA, which the server of `raft-net-http` presents to
     /// callers that ask for one of its names. The node itself ignores this. The server gets it only from
     /// `Settings`. Default: None.
@@ -245,6 +251,8 @@ impl Default for Config {
             idempotency_key_lifetime: None,
             idempotency_keys_max: None,
             idempotency_user_keys_max: None,
+            fair_key_limits: false,
+            packed_keys: false,
             public_certs: None,
         }
     }

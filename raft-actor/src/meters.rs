@@ -45,6 +45,14 @@ pub struct Meters {
     pub writes_refused: u64,
     /// How many reads were rejected because too many were in progress.
     pub reads_refused: u64,
+    /// How many writes through this node have met `idempotency_keys_max`.
+    pub keys_refused: u64,
+    /// The same for `idempotency_user_keys_max`.
+    pub user_keys_refused: u64,
+    /// How close the new keys of the last minute came to `idempotency_keys_max`, without its reserve.
+    pub keys_percent: u64,
+    /// The same for `idempotency_user_keys_max`.
+    pub user_keys_percent: u64,
     /// The other nodes to which this node has no working connection.
     pub unreachable: BTreeSet<NodeId>,
 }

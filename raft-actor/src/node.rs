@@ -389,7 +389,7 @@ impl<S: BatchStateMachine> Node<S> {
             reads_in_flight: read_permits.in_use(),
             writes_refused: write_permits.refused(),
             reads_refused: read_permits.refused(),
-            ..meters.await.ok()?
+            ..self.0.with_key_meters(meters.await.ok()?)
         })
     }
 

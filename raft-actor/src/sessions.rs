@@ -67,8 +67,8 @@ use crate::{
     entry::SnapshotView,
     error::SessionError,
     state_machine::{
-        Batch, BatchStateMachine, Digest, Encoding, FeedView, Position, Queries, Records, SharedMonitor,
-        StateMachine, StateMachineError, encode, fire_if_due, position_in,
+        Batch, BatchStateMachine, Digest, Encoding, FeedView, KeyRecords, Position, Queries, Records,
+        SharedMonitor, StateMachine, StateMachineError, encode, fire_if_due, position_in,
     },
     types::ClusterTime,
 };
@@ -407,8 +407,8 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
     const RECEIVES_SKIPPED_COMMANDS: bool = true;
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, Sessions<S>>) -> Result<(), StateMachineError> {
-        let budget: u64 = self.budget();
-        let mut commands = NewCommands::new(batch, &mut self.table, budget);
+        let (budget, format) = (self.budget(), self.machine.key_records());
+        let mut commands = NewCommands::new(batch, &mut self.table, budget, format);
         self.machine.apply_batch(&mut Batch::new(&mut commands))?;
         self.table.end_batch();
         Ok(())
@@ -440,13 +440,13 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
 
     fn load_records(&mut self) -> Result<Option<Records>, StateMachineError> {
         let Some(records) = self.machine.load_records()? else { return Ok(None) };
-        self.table = SessionTable::from_records(&records)?;
+        self.table = SessionTable::from_records(&records, self.machine.key_records())?;
         Ok(Some(records))
     }
 
     fn return_to_last_commit(&mut self) -> Result<Option<Records>, StateMachineError> {
         let Some(records) = self.machine.return_to_last_commit()? else { return Ok(None) };
-        self.table = SessionTable::from_records(&records)?;
+        self.table = SessionTable::from_records(&records, self.machine.key_records())?;
         Ok(Some(records))
     }
 
@@ -504,7 +504,7 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
     }
 
     fn restore(&mut self, records: &Records, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
-        let (table, records) = read_table(records, reader)?;
+        let (table, records) = read_table(records, self.machine.key_records(), reader)?;
         self.machine.restore(&records, reader)?;
         self.table = table;
         Ok(())
@@ -515,12 +515,12 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
         records: &Records,
         reader: &mut dyn io::Read,
     ) -> Result<(), StateMachineError> {
-        let (table, records) = read_table(records, reader)?;
+        let (table, records) = read_table(records, self.machine.key_records(), reader)?;
         self.machine.restore_in_one_pass(&records, reader).map(|()| self.table = table)
     }
 
     fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
-        SessionTable::read_from(reader)?;
+        SessionTable::check(reader)?;
         S::check_snapshot(reader)
     }
 
@@ -546,13 +546,14 @@ fn with_table(table: &SessionTable, machine: SnapshotView) -> SnapshotView {
 /// Reads the table at the start of a snapshot. Also returns `records` with those of the table.
 fn read_table(
     records: &Records,
+    format: KeyRecords,
     reader: &mut dyn io::Read,
 ) -> Result<(SessionTable, Records), StateMachineError> {
     let table = match position_in(records)?.membership.is_first_layout() {
         true => SessionTable::read_first_layout(reader)?,
         false => SessionTable::read_from(reader)?,
     };
-    let records = records.clone().into_iter().chain(table.records()).collect();
+    let records = records.clone().into_iter().chain(table.records(format)).collect();
     Ok((table, records))
 }
 

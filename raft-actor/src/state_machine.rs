@@ -35,7 +35,7 @@ pub(crate) use budget::with_budget;
 #[doc(hidden)]
 pub use database::SharedMonitor;
 pub(crate) use database::{DatabaseFailure, DatabaseMonitor, DatabaseWork};
-pub(crate) use deadline_meter::DeadlineMeter;
+pub(crate) use deadline_meter::{DeadlineMeter, note_key_usage};
 pub use digest::Digest;
 pub(crate) use digest::{build_id, build_of, executable_id};
 pub use encoding::{Encoding, check_command};
@@ -47,8 +47,8 @@ pub(crate) use machine_type::{CheckSnapshot, MachineType};
 pub(crate) use message_pack::{command_text, fingerprint};
 pub use named_outbox::NamedOutbox;
 pub(crate) use named_outbox::event_key;
+pub(crate) use records::{KeyRecords, position_in, position_record};
 pub use records::{RecordChange, Records};
-pub(crate) use records::{position_in, position_record};
 #[doc(hidden)]
 pub use serde_machine::Codec;
 pub use serde_machine::SerdeMachine;

@@ -2,6 +2,7 @@
 
 use serde::{Serialize, de::DeserializeOwned};
 
+use super::keyed::KeyedOutput;
 use crate::{
     error::WriteError,
     node::{FeedEvent, Node},
@@ -34,20 +35,20 @@ impl<S: BatchStateMachine> Node<Sessions<S>> {
         &self,
         request: KeyedRequest,
         command: S::Command,
-    ) -> Result<SessionOutput<S::Output>, WriteError> {
+    ) -> Result<KeyedOutput<S::Output>, WriteError> {
         let (key, since) = (KeyUse::new(request, &self.0.config, None), S::since(&command));
         let encoded = encode_or_explain::<S>(&command).map_err(|reason| WriteError::Rejected { reason })?;
         drop(command);
-        let send = |built_in: BuiltIn, command: &[u8]| {
-            let pending = self.submit_encoded(None, since, built_in.encode_before(command));
+        let send = |built_in: BuiltIn| {
+            let pending = self.submit_encoded(None, since, built_in.encode_before(&encoded));
             async { Ok(pending.result().await?.1) }
         };
-        let output = key.send(|key| send(BuiltIn::write(key), &encoded)).await?;
+        let (output, wait) = key.write(&self.0.config, send).await?;
         if matches!(&output, SessionOutput::Output(it) if S::is_retryable(it)) {
-            key.forget(&self.0.runtime, |forget| send(forget, &[])).await;
+            key.forget(&self.0.runtime, send).await;
         }
         note_refusal(self, &output);
-        Ok(output)
+        Ok((output, wait))
     }
 }
 

@@ -32,7 +32,7 @@ pub(crate) enum BuiltIn {
     /// Replaces `Write`, and always records the key. This variant begins the second format.
     SecondWrite(KeyUse),
     SecondClaim(KeyUse),
-    /// Removes a key whose output is retryable, if it has this expiry.
+    /// Removes a key whose output is retryable, if it has this expiry. With the expiry 0, it only asks.
     Forget(KeyUse, ClusterTime),
 }
 
@@ -65,8 +65,13 @@ impl BuiltIn {
         }
     }
 
+    pub(crate) fn has_command(&self) -> bool {
+        matches!(self, BuiltIn::Write(_) | BuiltIn::SecondWrite(_))
+    }
+
+    /// Only a write gets the command.
     pub(crate) fn encode_before(&self, command: &[u8]) -> Result<Bytes, StateMachineError> {
-        encode(&(TAG, self), command)
+        encode(&(TAG, self), if self.has_command() { command } else { &[] })
     }
 
     pub(crate) fn acknowledgement(outbox: &str, number: u64) -> Bytes {
@@ -77,9 +82,7 @@ impl BuiltIn {
     /// Also returns the application's command. `bytes` must [begin](BuiltIn::begins) with the tag.
     pub(crate) fn take(bytes: &[u8]) -> Result<(BuiltIn, Option<&[u8]>), StateMachineError> {
         match postcard::take_from_bytes::<(u8, BuiltIn)>(bytes)? {
-            ((_, write @ (BuiltIn::Write(_) | BuiltIn::SecondWrite(_))), command) => {
-                Ok((write, Some(command)))
-            }
+            ((_, write), command) if write.has_command() => Ok((write, Some(command))),
             ((_, other), []) => Ok((other, None)),
             (_, rest) => Err(format!("the command has {} unexpected bytes", rest.len()).into()),
         }

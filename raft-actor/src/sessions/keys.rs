@@ -1,34 +1,25 @@
-//! The idempotency keys, with the outputs of their writes.
-//!
-//! Whether a write is applied depends only on the keys that have not expired. It never depends on the size of
-//! an output, which can differ between builds.
+//! The idempotency keys as the log contains them, and the limits that a node gives them.
 
-use std::{
-    borrow::Borrow,
-    collections::{BTreeMap, BTreeSet, btree_map::Entry},
-    ops::Bound,
-    sync::Arc,
-    time::Duration,
-};
+pub(super) mod receipts;
+pub(super) mod stored;
+pub(super) mod table;
+
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    config::Config,
-    error::SessionError,
-    types::{ClusterTime, ShardId},
-};
+use crate::{config::Config, types::ShardId};
 
 /// The default limits for all keys and for those of one user. Each shard has the same ones, because all
 /// writes can go to one shard.
 const LIMITS_DEFAULT: (u64, u64) = (500_000, 10_000);
 
-/// Outputs up to this size stay as long as their key. Larger ones share a budget.
-const SMALL_BYTES: usize = 128;
-const OUTPUT_BYTES_MAX: usize = 1 << 20;
+/// With `fair_key_limits`, the shards divide this limit. Each keeps at least the one above outside its reserve.
+const FAIR_KEYS_MAX: u64 = 4_000_000;
+const FAIR_SHARD_KEYS_MIN: u64 = 572_000;
 
-/// How many expired keys an entry removes, so that none pauses for a whole table.
-const REMOVALS_PER_ENTRY: usize = 64;
+/// A user with fewer keys can use the reserve. A small reserve lowers this, so that it serves several users.
+const FEW_KEYS: u64 = 1000;
 
 pub(crate) type KeyId = [u8; 16];
 type User = [u8; 8];
@@ -58,11 +49,15 @@ pub(crate) struct KeyUse {
 }
 
 impl KeyUse {
-    /// With a shard, both hashes cover it. So a claim admits no retry that another shard would apply again.
-    pub(crate) fn new(request: KeyedRequest, config: &Config, shard: Option<ShardId>) -> KeyUse {
-        let (keys_max, user_keys_max) = LIMITS_DEFAULT;
+    /// `shard` is that of the write, with the number of all shards. Both hashes cover it, so a claim admits no
+    /// retry that another shard would apply again.
+    pub(crate) fn new(request: KeyedRequest, config: &Config, shard: Option<(ShardId, u64)>) -> KeyUse {
+        let (shard, shards) = shard.map_or((0, 1), |(shard, shards)| (u64::from(shard.0), shards));
+        let (keys_max, user_keys_max) = match config.fair_key_limits {
+            true => ((FAIR_KEYS_MAX / shards).max(FAIR_SHARD_KEYS_MIN), u64::MAX),
+            false => LIMITS_DEFAULT,
+        };
         let user_keys_max = config.idempotency_user_keys_max.unwrap_or(user_keys_max);
-        let shard = shard.map_or(0, |it| u64::from(it.0));
         KeyUse {
             id: request.key,
             user: request.user.unwrap_or_default(),
@@ -71,6 +66,13 @@ impl KeyUse {
             keys_max: config.idempotency_keys_max.unwrap_or(keys_max),
             user_keys_max: request.user.map_or(u64::MAX, |_| user_keys_max),
         }
+    }
+
+    /// Returns the limits for any user, which leave the last eighth free, and those for a user with few keys.
+    pub(crate) fn with_reserve(self) -> (KeyUse, KeyUse) {
+        let reserve: u64 = self.keys_max / 8;
+        let user_keys_max = (reserve / 8).clamp(1, FEW_KEYS).min(self.user_keys_max);
+        (KeyUse { keys_max: self.keys_max - reserve, ..self }, KeyUse { user_keys_max, ..self })
     }
 
     /// Doubles the limits, so that a shard which its own writes have filled still takes the claims of others.
@@ -103,185 +105,5 @@ impl LoggedKey {
             LoggedKey::First(_) => stored[4..] == own[4..],
             LoggedKey::Second(_) => stored[..4] == own[..4] || stored[4..] == own[4..],
         }
-    }
-}
-
-/// The expiry, the key, the user, the fingerprint, and then the output. Snapshots and databases contain these
-/// bytes, and they sort by expiry.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Receipt(Arc<[u8]>);
-
-impl Receipt {
-    pub(super) const HEAD_BYTES: usize = 40;
-
-    pub(super) fn of(bytes: &[u8]) -> Option<Receipt> {
-        (bytes.len() >= Receipt::HEAD_BYTES).then(|| Receipt(bytes.into()))
-    }
-
-    fn field<const N: usize>(&self, start: usize) -> [u8; N] {
-        *self.0[start..].first_chunk().expect("a receipt has a whole head")
-    }
-
-    pub(super) fn expires(&self) -> ClusterTime {
-        ClusterTime(u64::from_be_bytes(self.field(0)))
-    }
-
-    pub(super) fn id(&self) -> KeyId {
-        self.field(8)
-    }
-
-    fn user(&self) -> User {
-        self.field(24)
-    }
-
-    fn fingerprint(&self) -> [u8; 8] {
-        self.field(32)
-    }
-
-    pub(super) fn output(&self) -> &[u8] {
-        &self.0[Receipt::HEAD_BYTES..]
-    }
-
-    pub(super) fn bytes(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-impl Borrow<[u8]> for Receipt {
-    fn borrow(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct KeyTable {
-    pub(super) receipts: BTreeSet<Receipt>,
-    expiries: BTreeMap<KeyId, ClusterTime>,
-    per_user: BTreeMap<User, u64>,
-    /// The receipts whose outputs are not small, and the size of these outputs.
-    large: BTreeSet<Receipt>,
-    large_bytes: u64,
-    /// The keys that the current batch has changed. Can contain duplicates.
-    pub(super) changed: Vec<KeyId>,
-}
-
-impl KeyTable {
-    /// Returns a copy that can only be written to a snapshot.
-    pub(super) fn without_indexes(&self) -> KeyTable {
-        KeyTable { receipts: self.receipts.clone(), ..KeyTable::default() }
-    }
-
-    pub(super) fn get(&self, id: KeyId) -> Option<&Receipt> {
-        let mut start = [0; 24];
-        start[..8].copy_from_slice(&self.expiries.get(&id)?.0.to_be_bytes());
-        start[8..].copy_from_slice(&id);
-        self.receipts.range::<[u8], _>((Bound::Included(&start[..]), Bound::Unbounded)).next()
-    }
-
-    /// Returns whether the key is new. Otherwise, the receipt replaces the earlier one.
-    pub(super) fn insert(&mut self, receipt: Receipt) -> bool {
-        let earlier = self.get(receipt.id()).cloned();
-        earlier.iter().for_each(|earlier| self.remove(earlier));
-        self.expiries.insert(receipt.id(), receipt.expires());
-        *self.per_user.entry(receipt.user()).or_default() += 1;
-        if receipt.output().len() > SMALL_BYTES {
-            self.large_bytes += receipt.output().len() as u64;
-            self.large.insert(receipt.clone());
-        }
-        self.changed.push(receipt.id());
-        self.receipts.insert(receipt);
-        earlier.is_none()
-    }
-
-    fn remove(&mut self, receipt: &Receipt) {
-        self.expiries.remove(&receipt.id());
-        if let Entry::Occupied(mut count) = self.per_user.entry(receipt.user()) {
-            *count.get_mut() -= 1;
-            if *count.get() == 0 {
-                count.remove();
-            }
-        }
-        if self.large.remove(receipt) {
-            self.large_bytes -= receipt.output().len() as u64;
-        }
-        self.changed.push(receipt.id());
-        self.receipts.remove(receipt);
-    }
-
-    /// Removes a claim. A fingerprint covers the shard of its write, so no applied write here has the same.
-    pub(super) fn release(&mut self, key: &KeyUse) {
-        if let Some(claim) = self.get(key.id).filter(|it| it.fingerprint() == key.fingerprint).cloned() {
-            self.remove(&claim);
-        }
-    }
-
-    /// Removes a key if it has this expiry, and otherwise returns it. The expiry identifies one write, so
-    /// the key stays while the next write would get the same one.
-    pub(super) fn forget(&mut self, now: ClusterTime, key: &KeyUse, expires: ClusterTime) -> Option<Receipt> {
-        let receipt = self.get(key.id)?.clone();
-        if receipt.expires() != expires || now.after(key.lifetime) == expires {
-            return Some(receipt);
-        }
-        self.remove(&receipt);
-        None
-    }
-
-    /// Called for each entry.
-    #[inline]
-    pub(super) fn expire(&mut self, now: ClusterTime) {
-        if !self.receipts.is_empty() {
-            let _ = (0..REMOVALS_PER_ENTRY).all(|_| self.remove_expired(now));
-        }
-    }
-
-    /// Removes one expired key, if there is one.
-    pub(super) fn remove_expired(&mut self, now: ClusterTime) -> bool {
-        let first = self.receipts.first().filter(|it| it.expires() < now).cloned();
-        first.inspect(|receipt| self.remove(receipt)).is_some()
-    }
-
-    /// Returns the stored output of a key, or `None` if the key is new, and there is room for it.
-    pub(super) fn earlier(
-        &mut self,
-        now: ClusterTime,
-        logged: &LoggedKey,
-    ) -> Result<Option<&[u8]>, SessionError> {
-        let key = logged.key();
-        if self.expiries.get(&key.id).is_some_and(|expires| *expires >= now) {
-            let receipt = self.get(key.id).filter(|it| logged.repeats(it.fingerprint()));
-            return receipt.map(|it| Some(it.output())).ok_or(SessionError::KeyReused);
-        }
-        loop {
-            let refusal = match self.per_user.get(&key.user).copied().unwrap_or(0) {
-                count if count >= key.user_keys_max => SessionError::TooManyKeysOfUser,
-                _ if self.receipts.len() as u64 >= key.keys_max => SessionError::TooManyKeys,
-                _ => return Ok(None),
-            };
-            if !self.remove_expired(now) {
-                return Err(refusal);
-            }
-        }
-    }
-
-    /// Stores a key. If the large outputs exceed `budget`, drops the oldest ones.
-    pub(super) fn record(&mut self, now: ClusterTime, key: &KeyUse, output: &[u8], budget: u64) {
-        let expires = now.after(key.lifetime).0.to_be_bytes();
-        let output = if output.len() <= OUTPUT_BYTES_MAX { output } else { &[] };
-        // A retry renews a claim. The first fingerprint stays, as in the shard of the write.
-        let first = self.get(key.id).filter(|it| it.expires() >= now);
-        let fingerprint = first.map_or(key.fingerprint, Receipt::fingerprint);
-        self.insert(Receipt([&expires[..], &key.id, &key.user, &fingerprint, output].concat().into()));
-        // A key that outlives this one is from before a reduction of the lifetime.
-        let later = now.after(key.lifetime).0.saturating_add(1).to_be_bytes();
-        let later = (Bound::Included(&later[..]), Bound::Unbounded);
-        while self.large_bytes > budget
-            && let Some(oldest) = self.large.range::<[u8], _>(later).next().or(self.large.first()).cloned()
-        {
-            self.drop_output(&oldest);
-        }
-    }
-
-    pub(super) fn drop_output(&mut self, receipt: &Receipt) {
-        self.insert(Receipt(receipt.0[..Receipt::HEAD_BYTES].into()));
     }
 }

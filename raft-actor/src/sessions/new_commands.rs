@@ -10,7 +10,7 @@ use super::{
 use crate::{
     compat::state_machine::Layout,
     state_machine::{
-        Batch, BatchEntry, BatchSource, BatchStateMachine, Encoding, Position, RecordChange,
+        Batch, BatchEntry, BatchSource, BatchStateMachine, Encoding, KeyRecords, Position, RecordChange,
         StateMachineError,
     },
     types::ClusterTime,
@@ -21,6 +21,7 @@ pub(super) struct NewCommands<'a, 'b, W: BatchStateMachine> {
     batch: &'a mut Batch<'b, W>,
     table: &'a mut SessionTable,
     budget: u64,
+    format: KeyRecords,
     /// The session and the sequence number of the last command.
     write: Option<WriteId>,
     /// The position and the idempotency key of the last command, if it has one.
@@ -33,11 +34,17 @@ pub(super) struct NewCommands<'a, 'b, W: BatchStateMachine> {
 }
 
 impl<'a, 'b, W: BatchStateMachine> NewCommands<'a, 'b, W> {
-    pub(super) fn new(batch: &'a mut Batch<'b, W>, table: &'a mut SessionTable, budget: u64) -> Self {
+    pub(super) fn new(
+        batch: &'a mut Batch<'b, W>,
+        table: &'a mut SessionTable,
+        budget: u64,
+        format: KeyRecords,
+    ) -> Self {
         NewCommands {
             batch,
             table,
             budget,
+            format,
             write: None,
             key: None,
             erasure: None,
@@ -162,7 +169,7 @@ where
 
     fn records(&mut self) -> Vec<RecordChange> {
         let mut records: Vec<RecordChange> = self.batch.records().collect();
-        records.append(&mut self.table.changed_records());
+        records.append(&mut self.table.changed_records(self.format));
         records
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io::{self, Read as _},
+    io::{self, BufReader, Read as _},
 };
 
 use bytes::Bytes;
@@ -11,12 +11,16 @@ use smallvec::SmallVec;
 
 use super::{
     ALL_ANSWER_BYTES_MAX, ANSWER_OVERHEAD, SessionCommand, SessionId, SessionLimits, SessionOutput,
-    keys::KeyTable,
+    keys::{
+        receipts::Receipt,
+        stored::{CHUNK_PREFIX, read_receipts},
+        table::KeyTable,
+    },
 };
 use crate::{
     compat::state_machine::Layout,
     error::SessionError,
-    state_machine::{Encoding, Position, RecordChange, Records, StateMachineError},
+    state_machine::{Encoding, KeyRecords, Position, RecordChange, Records, StateMachineError},
     stored::{decode_stored, unknown_format},
     types::{ClusterTime, LogIndex},
 };
@@ -137,26 +141,49 @@ fn record_key((session, sequence): RecordId) -> Vec<u8> {
 }
 
 pub(crate) fn read_encoded<T: DeserializeOwned>(reader: &mut dyn io::Read) -> io::Result<T> {
-    decode_stored(IN_SNAPSHOT, &read_section(reader)?)
-        .map_err(|words| io::Error::new(io::ErrorKind::InvalidData, words))
+    let mut encoded = Vec::new();
+    in_section(reader, |section| section.read_to_end(&mut encoded))?;
+    decode_stored(IN_SNAPSHOT, &encoded).map_err(|words| io::Error::new(io::ErrorKind::InvalidData, words))
 }
 
 const IN_SNAPSHOT: &str = "the session table in the snapshot";
 
-/// Reads the length of an encoded table, and then the table.
-fn read_section(reader: &mut dyn io::Read) -> io::Result<Vec<u8>> {
+/// Reads the length of an encoded table, and passes the table to `read`.
+fn in_section<T>(
+    reader: &mut dyn io::Read,
+    read: impl FnOnce(&mut dyn io::Read) -> io::Result<T>,
+) -> io::Result<T> {
     let mut length = [0; 8];
     reader.read_exact(&mut length)?;
-    let length = u64::from_le_bytes(length);
-    let mut encoded = Vec::new();
-    // Don't allocate `length` bytes in advance, because the length may be wrong.
-    if io::Read::take(reader, length).read_to_end(&mut encoded)? as u64 != length {
+    let mut section = io::Read::take(reader, u64::from_le_bytes(length));
+    let result = read(&mut section)?;
+    io::copy(&mut section, &mut io::sink())?;
+    if section.limit() > 0 {
         return Err(io::Error::new(
             io::ErrorKind::UnexpectedEof,
             "the session table in the snapshot is incomplete",
         ));
     }
-    Ok(encoded)
+    Ok(result)
+}
+
+/// Returns the sessions of a snapshot, and passes each key to `visit`. The keys are never in memory at once.
+fn read_sessions(
+    reader: &mut dyn io::Read,
+    visit: &mut dyn FnMut(&[u8]) -> Option<()>,
+) -> io::Result<SessionTable> {
+    let sessions = in_section(reader, |section| {
+        let mut start = Vec::new();
+        // Only their decoding shows where the sessions end.
+        while section.take(start.len().max(1 << 16) as u64).read_to_end(&mut start)? > 0 {
+            if let Ok((sessions, rest)) = postcard::take_from_bytes(&start) {
+                return Ok(read_receipts(&mut BufReader::new(rest.chain(section)), visit)?.map(|()| sessions));
+            }
+        }
+        Ok(None)
+    })?;
+    let unknown = || io::Error::new(io::ErrorKind::InvalidData, unknown_format(IN_SNAPSHOT));
+    SessionTable::of_snapshot(sessions.ok_or_else(unknown)?)
 }
 
 /// Decodes a stored output. The error contains the reason, unless the session has not kept the output.
@@ -205,10 +232,11 @@ impl SessionTable {
     /// Writes the table, preceded by its length, so that other data can follow.
     pub fn write_to(&self, writer: &mut dyn io::Write) -> io::Result<()> {
         let sessions = self.sessions.iter().map(|(id, session)| (id, session, &session.answers));
-        let encoded = postcard::to_allocvec(&sessions.collect::<Vec<_>>()).map_err(io::Error::other)?;
-        let encoded = keyed::append_keys(&self.keys, encoded)?;
-        writer.write_all(&(encoded.len() as u64).to_le_bytes())?;
-        writer.write_all(&encoded)
+        let mut start = postcard::to_allocvec(&sessions.collect::<Vec<_>>()).map_err(io::Error::other)?;
+        start.extend(self.keys.snapshot_start()?);
+        let parts = || [&start[..]].into_iter().chain(self.keys.receipts.chunks.values().map(|it| &it[..]));
+        writer.write_all(&parts().map(|it| it.len() as u64).sum::<u64>().to_le_bytes())?;
+        parts().try_for_each(|part| writer.write_all(part))
     }
 
     /// Reads a table that [`SessionTable::write_to`] has written, and nothing after it.
@@ -217,12 +245,13 @@ impl SessionTable {
     ///
     /// Fails if the data ends too early, or is not a consistent table.
     pub fn read_from(reader: &mut dyn io::Read) -> io::Result<SessionTable> {
-        let encoded = read_section(reader)?;
-        let decoded = postcard::take_from_bytes(&encoded).ok();
-        let (sessions, keys) = decoded
-            .and_then(|(sessions, rest)| Some((sessions, keyed::decode_keys(rest)?)))
-            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, unknown_format(IN_SNAPSHOT)))?;
-        Ok(SessionTable { keys, ..SessionTable::of_snapshot(sessions)? })
+        let mut keys = KeyTable::default();
+        read_sessions(reader, &mut |receipt| keys.load(receipt)).map(|table| SessionTable { keys, ..table })
+    }
+
+    /// Does the same without the memory for the keys.
+    pub(super) fn check(reader: &mut dyn io::Read) -> io::Result<()> {
+        read_sessions(reader, &mut |receipt| Receipt::of(receipt).map(drop)).map(drop)
     }
 
     /// Returns a copy that has only what [`SessionTable::write_to`] needs.
@@ -256,10 +285,13 @@ impl SessionTable {
     }
 
     /// Reads the sessions that a database has stored.
-    pub(super) fn from_records(records: &Records) -> Result<SessionTable, StateMachineError> {
+    pub(super) fn from_records(
+        records: &Records,
+        format: KeyRecords,
+    ) -> Result<SessionTable, StateMachineError> {
         const WRONG: &str = "the sessions in the database are inconsistent";
         let mut sessions: Vec<(SessionId, Session, Answers)> = Vec::new();
-        for (key, record) in records.range(RECORD_PREFIX.to_vec()..keyed::RECORD_PREFIX.to_vec()) {
+        for (key, record) in records.range(RECORD_PREFIX.to_vec()..CHUNK_PREFIX.to_vec()) {
             let Some(numbers) = key.strip_prefix(RECORD_PREFIX) else { break };
             let (id, sequence) = numbers.split_first_chunk().ok_or(WRONG)?;
             let id = SessionId(u64::from_be_bytes(*id));
@@ -270,24 +302,21 @@ impl SessionTable {
             let (_, _, answers) = sessions.last_mut().filter(|(last, _, _)| *last == id).ok_or(WRONG)?;
             answers.insert(u64::from_be_bytes(sequence.try_into()?), Bytes::copy_from_slice(record));
         }
-        let later = records.range(keyed::RECORD_PREFIX.to_vec()..);
-        let receipts = later.take_while(|(key, _)| key.starts_with(keyed::RECORD_PREFIX));
-        let keys = keyed::table_of(receipts.map(|(_, receipt)| receipt)).ok_or(WRONG)?;
+        let keys = KeyTable::from_records(records, format).ok_or(WRONG)?;
         Ok(SessionTable { keys, ..SessionTable::with(sessions).ok_or(WRONG)? })
     }
 
     /// Returns the records of all sessions.
-    pub(super) fn records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
+    pub(super) fn records(&self, format: KeyRecords) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
         let ids = self.sessions.iter().flat_map(|(id, session)| session.record_ids(*id));
-        let keys = self.keys.receipts.iter().map(|it| (keyed::record_key(it.id()), it.bytes().to_vec()));
+        let keys = self.keys.records(format);
         ids.filter_map(|id| Some((record_key(id), self.record(id)?))).chain(keys)
     }
 
     /// Returns the records that the current batch has changed.
-    pub(super) fn changed_records(&self) -> Vec<RecordChange> {
+    pub(super) fn changed_records(&self, format: KeyRecords) -> Vec<RecordChange> {
         let changed: BTreeSet<RecordId> = self.changed.iter().copied().collect();
-        let keys = BTreeSet::from_iter(&self.keys.changed).into_iter();
-        let keys = keys.map(|id| (keyed::record_key(*id), self.keys.get(*id).map(|it| it.bytes().to_vec())));
+        let keys = self.keys.changed_records(format);
         changed.into_iter().map(|id| (record_key(id), self.record(id))).chain(keys).collect()
     }
 
@@ -303,7 +332,7 @@ impl SessionTable {
     /// Forgets which records the current batch has changed.
     pub(super) fn end_batch(&mut self) {
         self.changed.clear();
-        self.keys.changed.clear();
+        self.keys.end_batch();
     }
 
     /// Decides whether the state machine applies a command. `encoding` is that of the state machine.

@@ -13,7 +13,7 @@ use super::{
     shard_of, shard_of_command,
 };
 use crate::{
-    client::{WriteAnswer, built_in::note_refusal},
+    client::{built_in::note_refusal, keyed::KeyedOutput},
     error::{
         SessionError::{TooManyKeys, TooManyKeysOfUser},
         WriteError,
@@ -27,18 +27,24 @@ use crate::{
 impl<S: Sharded> ShardedNode<S> {
     /// Applies a command unless its key is known. This is public only for `raft-net-http`.
     #[doc(hidden)]
-    pub async fn write_keyed(&self, request: KeyedRequest, command: S::Command) -> WriteAnswer<S> {
+    pub async fn write_keyed(
+        &self,
+        request: KeyedRequest,
+        command: S::Command,
+    ) -> Result<KeyedOutput<S::Output>, WriteError> {
         let shards = self.0.shard_count().await?;
         let (shard, since) = (shard_of_command::<S>(&command, shards)?, S::since(&command));
         let encoded = S::encode_command(&command).map_err(unencodable)?;
         drop(command);
         let home = shard_of(&request.key, shards);
-        let key = KeyUse::new(request, &self.0.config, Some(shard));
-        let output = self.0.write_keyed(key, [home, shard], since, encoded).await?.map(Output::take);
+        let key = KeyUse::new(request, &self.0.config, Some((shard, shards.into())));
+        let (output, wait) = self.0.write_keyed(key, [home, shard], since, encoded).await?;
+        let output = output.map(Output::take);
         if matches!(&output, SessionOutput::Output(it) if S::is_retryable(it)) {
             self.0.forget_key(key, shard).await;
         }
-        Ok(output)
+        note_refusal(&self.0.map_node, &output);
+        Ok((output, wait))
     }
 }
 
@@ -53,21 +59,22 @@ impl Router {
         [home, shard]: [ShardId; 2],
         since: u32,
         command: Bytes,
-    ) -> BoxFuture<'_, Result<SessionOutput<Output>, WriteError>> {
+    ) -> BoxFuture<'_, Result<KeyedOutput<Output>, WriteError>> {
         Box::pin(async move {
-            let claim = |key| self.send_built_in(home, 1, BuiltIn::claim(key), &[]);
+            let (claim, send_home) = (key.for_claim(), |it| self.send_built_in(home, 1, it, &[]));
             if home != shard
-                && let refused @ SessionOutput::Refused(_) = key.for_claim().send(claim).await?
+                && let refused @ SessionOutput::Refused(_) =
+                    claim.send(|it| send_home(BuiltIn::claim(it))).await?
             {
-                return Ok(refused);
+                return Ok(claim.with_wait(refused, send_home).await);
             }
-            let write = |key| self.send_built_in(shard, since, BuiltIn::write(key), &command);
-            let output = key.send(write).await?;
+            let written =
+                key.write(&self.config, |it| self.send_built_in(shard, since, it, &command)).await?;
             // The claims for one full shard would fill all others. If this fails, the claim expires.
-            if home != shard && matches!(output, SessionOutput::Refused(TooManyKeys | TooManyKeysOfUser)) {
-                let _ = self.send_built_in(home, 1, BuiltIn::Release(key), &[]).await;
+            if home != shard && matches!(written.0, SessionOutput::Refused(TooManyKeys | TooManyKeysOfUser)) {
+                let _ = send_home(BuiltIn::Release(key)).await;
             }
-            Ok(output)
+            Ok(written)
         })
     }
 
@@ -84,10 +91,7 @@ impl Router {
     ) -> Result<SessionOutput<Output>, WriteError> {
         let command = built_in.encode_before(command).map_err(unencodable)?;
         match self.send_to_shard(shard, Request::Command { since, command }).await? {
-            Reply::Output(output) => {
-                note_refusal(&self.map_node, &output);
-                Ok(output)
-            }
+            Reply::Output(output) => Ok(output),
             Reply::Undecodable(reason) => Err(WriteError::Rejected { reason }),
             _ => Err(WriteError::Unknown),
         }

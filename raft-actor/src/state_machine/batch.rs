@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Digest, Encoding, FeedView, Position, RecordChange, Records, SharedMonitor, StateMachine,
+    Digest, Encoding, FeedView, KeyRecords, Position, RecordChange, Records, SharedMonitor, StateMachine,
     StateMachineError, encode, needs_restore, outside_command, position_in,
 };
 use crate::{
@@ -126,6 +126,12 @@ pub trait BatchStateMachine: Sized + Send + 'static {
     #[doc(hidden)]
     fn return_to_last_commit(&mut self) -> Result<Option<Records>, StateMachineError> {
         Ok(None)
+    }
+
+    /// Returns the format of the idempotency keys in the records. It must not change while the node runs.
+    #[doc(hidden)]
+    fn key_records(&self) -> KeyRecords {
+        KeyRecords::Single
     }
 
     /// Returns the monitor of a database that survives damage and a full disk. The node calls this once.
@@ -346,6 +352,10 @@ impl<M: StateMachine> BatchStateMachine for M {
 
     fn next_deadline(&self) -> Option<ClusterTime> {
         <M as StateMachine>::next_deadline(self)
+    }
+
+    fn key_records(&self) -> KeyRecords {
+        KeyRecords::Unused
     }
 
     fn version(&self) -> u32 {

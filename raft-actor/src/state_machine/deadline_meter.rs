@@ -1,4 +1,5 @@
-//! Detects a backlog of deadlines and a slow `fire`, for the status. Nothing here affects the state.
+//! Detects a backlog of deadlines, a slow `fire`, and idempotency keys near their limits. Nothing here affects
+//! the state.
 //!
 //! The meter reaches `fire` in a thread-local variable, because it must pass through state machines that wrap
 //! others.
@@ -24,6 +25,9 @@ const SLOW_CALL: Duration = Duration::from_millis(10);
 const SLOW_TOTAL: Duration = Duration::from_secs(1);
 const WINDOW: Duration = Duration::from_secs(10);
 
+/// How long the meter reports the highest usage of a limit for keys.
+const USAGE_TIME: Duration = Duration::from_secs(60);
+
 thread_local! {
     static METER: Cell<Option<Arc<DeadlineMeter>>> = const { Cell::new(None) };
 }
@@ -37,6 +41,8 @@ pub(crate) struct DeadlineMeter {
     /// The end of the current window, and the time of its slow calls.
     window: Mutex<(Time, Duration)>,
     slow_until: AtomicU64,
+    /// For all keys and for those of one user: a percentage of the limit, and until when it counts.
+    key_usage: Mutex<[(u64, Time); 2]>,
 }
 
 impl DeadlineMeter {
@@ -47,6 +53,7 @@ impl DeadlineMeter {
             is_overdue: AtomicBool::new(false),
             window: Mutex::new((Time(0), Duration::ZERO)),
             slow_until: AtomicU64::new(0),
+            key_usage: Mutex::new([(0, Time(0)); 2]),
         })
     }
 
@@ -56,6 +63,11 @@ impl DeadlineMeter {
 
     pub(crate) fn is_fire_slow(&self, now: Time) -> bool {
         now.0 < self.slow_until.load(Relaxed)
+    }
+
+    pub(crate) fn key_usage(&self, now: Time) -> [u64; 2] {
+        let usage = *self.key_usage.lock().unwrap_or_else(PoisonError::into_inner);
+        usage.map(|(percent, until)| if now < until { percent } else { 0 })
     }
 
     /// Times each [`FireCall`] in `batch`, which must not panic.
@@ -90,6 +102,20 @@ impl DeadlineMeter {
             *end = now;
         }
     }
+}
+
+/// Notes the count and the limit with which a new key has arrived, for all keys and for those of its user.
+pub(crate) fn note_key_usage(counts: [(u64, u64); 2]) {
+    let Some(meter) = METER.take() else { return };
+    let (now, mut usage) = ((meter.clock)(), meter.key_usage.lock().unwrap_or_else(PoisonError::into_inner));
+    for (highest, (count, limit)) in usage.iter_mut().zip(counts) {
+        let percent: u64 = count * 100 / limit;
+        if percent >= highest.0 || now >= highest.1 {
+            *highest = (percent, now.after(USAGE_TIME));
+        }
+    }
+    drop(usage);
+    METER.set(Some(meter));
 }
 
 /// Times a call of `fire` until it is dropped. It holds the meter, so a nested call does not count twice.

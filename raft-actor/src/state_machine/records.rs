@@ -12,6 +12,17 @@ pub type Records = BTreeMap<Vec<u8>, Vec<u8>>;
 /// A key of the [`Records`] with its new value, or with `None` if the record must be deleted.
 pub type RecordChange = (Vec<u8>, Option<Vec<u8>>);
 
+/// How the [`Records`] of a state machine contain the idempotency keys. This is public only for `raft-service`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyRecords {
+    /// The state machine stores no records.
+    Unused,
+    /// One record per key, in random order.
+    Single,
+    /// Many keys per record, in the order of their expiry. Releases before 0.1.6 refuse this format.
+    Packed,
+}
+
 const POSITION: &[u8] = b"position";
 
 /// Creates the record that says which entries the state contains. They are described like those of a

@@ -1,6 +1,7 @@
 //! Tests exactly-once writes: the session table, and the client that uses it.
 
 mod client;
+mod key_table;
 mod keys;
 mod named;
 mod output_sizes;

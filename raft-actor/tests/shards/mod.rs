@@ -11,6 +11,7 @@ mod formats;
 mod forwarding;
 mod housekeeping;
 mod isolation;
+mod keys;
 mod lost_entries;
 mod moves;
 mod operations;

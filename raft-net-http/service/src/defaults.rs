@@ -28,6 +28,8 @@ pub enum Defaults {
     /// | `uniform_json = true` | `StrictJson` accepts what the client routes accept, and has their errors. |
     /// | `upload_bytes_max = "64MiB"` | Large requests share a memory budget. |
     /// | `feed_history = true` | A reader of an `EventStream` notices a cluster that was created anew. |
+    /// | `fair_key_limits = true` | Four million idempotency keys fit, and one caller can use most of them. |
+    /// | `packed_keys = true` | The store keeps these keys in a faster format. |
     ///
     /// It also makes `export` print whole floats as numbers, as with `--plain-floats`.
     V2,
@@ -46,6 +48,8 @@ impl Defaults {
                 ("uniform_json", "true"),
                 ("upload_bytes_max", "67108864"),
                 ("feed_history", "true"),
+                ("fair_key_limits", "true"),
+                ("packed_keys", "true"),
             ],
         }
     }

@@ -1,6 +1,6 @@
 //! The error of writes and reads, which handlers return as JSON.
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 use actix_web::{HttpResponse, ResponseError, http::StatusCode};
 use raft_actor::{FeedError, ReadError, WriteError, internal::without_panic_text};
@@ -20,6 +20,7 @@ pub struct Error {
     /// Whether the application has chosen the message.
     is_own: bool,
     reason: Option<&'static str>,
+    wait: Option<Duration>,
 }
 
 impl Error {
@@ -51,10 +52,15 @@ impl Error {
         self.kind() == ErrorKind::Invalid && !self.is_own
     }
 
+    pub(crate) fn of(Refusal { error, reason, wait }: Refusal) -> Error {
+        Error { failure: Failure(error), is_own: false, reason, wait }
+    }
+
     pub(crate) fn for_client(&self) -> Refusal {
         Refusal {
             error: ApiError { message: self.message_for_client(), ..self.failure.0.clone() },
             reason: self.reason,
+            wait: self.wait,
         }
     }
 
@@ -83,13 +89,13 @@ impl ResponseError for Error {
 
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Error {
-        Error { failure, is_own: false, reason: None }
+        Error { failure, is_own: false, reason: None, wait: None }
     }
 }
 
 impl From<ApiError> for Error {
     fn from(error: ApiError) -> Error {
-        Error { failure: error.into(), is_own: true, reason: None }
+        Error { failure: error.into(), is_own: true, reason: None, wait: None }
     }
 }
 

@@ -10,8 +10,7 @@ use raft_actor::{BatchStateMachine, internal::KeyedRequest};
 use raft_actor_client::error::Done;
 use raft_net_http::{
     Endpoint,
-    api::Failure,
-    internal::{BodyHash, KeyHeader, content_hash, fingerprint},
+    internal::{BodyHash, KeyHeader, Refusal, content_hash, fingerprint},
 };
 use serde::Serialize;
 
@@ -61,7 +60,7 @@ impl IdempotencyKey {
         Ok(IdempotencyKey { content: Some(fingerprint(content)?), ..self })
     }
 
-    pub(crate) async fn write<M: BatchStateMachine, F: Future<Output = Result<M::Output, Failure>>>(
+    pub(crate) async fn write<M: BatchStateMachine, F: Future<Output = Result<M::Output, Refusal>>>(
         self,
         endpoint: &Endpoint,
         user: impl AsRef<[u8]>,
@@ -78,9 +77,9 @@ impl IdempotencyKey {
         write.end(match &result {
             Ok(output) if M::is_retryable(output) => Done::No,
             Ok(_) => Done::Yes,
-            Err(Failure(error)) => error.done,
+            Err(refusal) => refusal.error.done,
         });
-        Ok(result?)
+        result.map_err(Error::of)
     }
 
     fn request(&self, user: &[u8], content: u64) -> KeyedRequest {

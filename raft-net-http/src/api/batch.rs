@@ -208,7 +208,7 @@ fn append(format: Format, chunk: &mut Vec<u8>, (index, result): (usize, Replied)
     let is_error = result.is_err();
     let (content, leader) = match result {
         Ok(Reply { body, leader }) => (body, leader.map(|leader| leader.0)),
-        Err(Refusal { error, reason }) => {
+        Err(Refusal { error, reason, .. }) => {
             (serde_json::to_vec(&error.body_with(reason)).unwrap_or_default(), None)
         }
     };

@@ -1,5 +1,7 @@
 //! The header `Idempotency-Key`, as the IETF draft describes it.
 
+use std::time::Duration;
+
 use actix_web::HttpRequest;
 use raft_actor::{
     BatchStateMachine, Node, Sessions, Sharded, ShardedNode, WriteError,
@@ -14,8 +16,8 @@ use raft_actor_protocol::{ApiError, error::ErrorKind, requests::IDEMPOTENCY_KEY_
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
-use super::{Failure, checked, invalid, unexpected};
-use crate::auth::logged_in::LoggedIn;
+use super::{checked, invalid, unexpected};
+use crate::{auth::logged_in::LoggedIn, common::failure::Refusal};
 
 const KEY_CHARS_MAX: usize = 255;
 
@@ -126,7 +128,7 @@ pub async fn submit_keyed<S: BatchStateMachine>(
     node: &Node<Sessions<S>>,
     request: KeyedRequest,
     command: S::Command,
-) -> Result<S::Output, Failure> {
+) -> Result<S::Output, Refusal> {
     output_of(node.write_keyed(request, checked::<S>(command)?).await)
 }
 
@@ -135,12 +137,12 @@ pub async fn submit_keyed_to_shard<S: Sharded>(
     node: &ShardedNode<S>,
     request: KeyedRequest,
     command: S::Command,
-) -> Result<S::Output, Failure> {
+) -> Result<S::Output, Refusal> {
     output_of(node.write_keyed(request, checked::<S>(command)?).await)
 }
 
-fn output_of<O>(result: Result<SessionOutput<O>, WriteError>) -> Result<O, Failure> {
-    let output = result.map_err(|error| match error {
+fn output_of<O>(result: Result<(SessionOutput<O>, Option<Duration>), WriteError>) -> Result<O, Refusal> {
+    let (output, wait) = result.map_err(|error| match error {
         // An earlier attempt may have been applied while that node was down, so the client must keep trying.
         WriteError::Rejected { reason } if matches!(Rejection::of(&reason), Undecodable | Unconfirmed) => {
             ApiError::new(ErrorKind::Unavailable, reason)
@@ -149,6 +151,6 @@ fn output_of<O>(result: Result<SessionOutput<O>, WriteError>) -> Result<O, Failu
     })?;
     match output {
         SessionOutput::Output(output) => Ok(output),
-        other => Err(unexpected(other)),
+        other => Err(Refusal { wait, ..unexpected(other).into() }),
     }
 }

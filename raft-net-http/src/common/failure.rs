@@ -1,6 +1,6 @@
 //! Errors as answers.
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 use actix_web::{
     HttpResponse, ResponseError,
@@ -24,17 +24,17 @@ impl ResponseError for Failure {
     }
 
     fn error_response(&self) -> HttpResponse {
-        self.response_with(None)
+        self.response_with(None, None)
     }
 }
 
 impl Failure {
-    fn response_with(&self, reason: Option<&'static str>) -> HttpResponse {
+    fn response_with(&self, reason: Option<&'static str>, wait: Option<Duration>) -> HttpResponse {
         // This type contains only text and numbers, so it can always be written as JSON.
         let body = serde_json::to_string(&self.0.body_with(reason)).unwrap_or_default() + "\n";
         let mut response = HttpResponse::build(self.status_code());
         if self.status_code() == StatusCode::TOO_MANY_REQUESTS {
-            response.insert_header((RETRY_AFTER, 1));
+            response.insert_header((RETRY_AFTER, wait.map_or(1, |it| it.as_millis().div_ceil(1000) as u64)));
         }
         response.content_type(JSON).body(body)
     }
@@ -47,12 +47,14 @@ impl Failure {
 pub struct Refusal {
     pub error: ApiError,
     pub reason: Option<&'static str>,
+    /// For `Retry-After`, which is otherwise one second.
+    pub wait: Option<Duration>,
 }
 
 #[allow(missing_docs, reason = "the type is no part of the stable API")]
 impl Refusal {
     pub fn into_response(self) -> HttpResponse {
-        Failure(self.error).response_with(self.reason)
+        Failure(self.error).response_with(self.reason, self.wait)
     }
 
     /// For an error from code that runs before the request has any effect.
@@ -64,7 +66,7 @@ impl Refusal {
 
 impl<E: Into<Failure>> From<E> for Refusal {
     fn from(error: E) -> Refusal {
-        Refusal { error: error.into().0, reason: None }
+        Refusal { error: error.into().0, reason: None, wait: None }
     }
 }
 

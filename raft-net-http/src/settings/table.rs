@@ -42,6 +42,7 @@ const ADDED: &[&str] = &[
     "client_routes",
     "drain_period_ms",
     "drill",
+    "fair_key_limits",
     "feed_history",
     "idempotency_key_lifetime",
     "idempotency_keys_max",
@@ -52,6 +53,7 @@ const ADDED: &[&str] = &[
     "large_state_bytes",
     "log_archive",
     "notify_systemd",
+    "packed_keys",
     "public_certs",
     "self_repair",
     "skip_panics",
@@ -341,10 +343,16 @@ table! {
         "How long the cluster remembers an idempotency key, from 1s to 90d. Without this setting, 1h.";
     optional("idempotency_keys_max", "500000") => idempotency_keys_max: values.parse(name, parse_integer),
         "Maximum number of idempotency keys. A write with a further key gets status 429. With shards, the\n\
-         limit applies to each shard. By default, it is 500000.";
+         limit applies to each shard. By default, it is 500000, but see fair_key_limits.";
     optional("idempotency_user_keys_max", "10000")
         => idempotency_user_keys_max: values.parse(name, parse_integer),
         "The same limit for the keys of one user of `write_once` or of a login. By default, it is 10000.";
+    new("fair_key_limits", "false") => fair_key_limits: values.flag(name),
+        "Keep the last eighth of idempotency_keys_max for users with few keys. That limit is then 4000000\n\
+         by default, which shards divide down to 572000 each, and a user has no limit by default.";
+    new("packed_keys", "false") => packed_keys: values.flag(name),
+        "Let the store pack its idempotency keys, which is faster. Releases before 0.1.6 refuse such a\n\
+         database. After a change, the first new log entry converts it.";
     optional("public_certs", "/etc/letsencrypt/live/api.example.com") => public_certs: values.path(name),
         "Directory with a certificate of a public CA, for browsers: fullchain.pem and privkey.pem, or files\n\
          named as in `certs`. The node presents it to callers that ask for one of its names, unless the\n\

@@ -145,6 +145,11 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The state machine of {{ $labels.instance }} can't keep up with the writes."
+      - alert: RaftKeysFilling
+        expr: raft_keys_full_ratio >= 0.8 or increase(raft_keys_refused_total[5m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "The idempotency keys on {{ $labels.instance }} are near or at the limit `{{ $labels.limit }}`. Raise it, or shorten their lifetime."
       - alert: RaftOverloaded
         expr: rate(raft_refused_total[5m]) > 0
         for: 5m

@@ -21,10 +21,8 @@ impl SessionTable {
 
     fn erase_answers(&mut self, is_erased: &dyn Fn(&[u8]) -> bool) {
         let is_erased = |answer: &[u8]| !answer.is_empty() && answer != SKIPPED && is_erased(answer);
-        for receipt in Vec::from_iter(self.keys.receipts.iter().filter(|it| is_erased(it.output())).cloned())
-        {
-            self.keys.drop_output(&receipt);
-        }
+        let erased = self.keys.receipts.iter().filter(|it| is_erased(it.output())).map(|it| it.head());
+        Vec::from_iter(erased).into_iter().for_each(|head| self.keys.drop_output(head));
         for id in Vec::<SessionId>::from_iter(self.sessions.keys().copied()) {
             self.change(id, |session| {
                 let mut changed = Sequences::new();

@@ -1,6 +1,6 @@
-//! The writes with an idempotency key, and how the session table stores the keys.
+//! The writes with an idempotency key.
 
-use std::io;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -10,25 +10,27 @@ use crate::{
     error::SessionError,
     sessions::{
         SessionCommand, SessionId, SessionOutput,
-        keys::{KeyId, KeyTable, KeyUse, LoggedKey, Receipt},
+        keys::{KeyUse, LoggedKey, receipts::Receipt},
     },
     state_machine::{BatchStateMachine, Encoding, Position},
     types::ClusterTime,
 };
 
-/// The version of the keys in a snapshot. They follow the sessions, where older releases accept nothing.
-const FORMAT: u8 = 1;
-
-/// Begins the record of a key. To older releases, it is an output without a session, which they refuse.
-pub(super) const RECORD_PREFIX: &[u8] = b"session/\xff\xff\xff\xff\xff\xff\xff\xff";
-
-pub(super) fn record_key(id: KeyId) -> Vec<u8> {
-    [RECORD_PREFIX, &id].concat()
-}
-
 /// The output of a built-in command that has no other one.
 pub(crate) const fn done<O>() -> SessionOutput<O> {
     SessionOutput::Opened(SessionId(0))
+}
+
+impl<O> SessionOutput<O> {
+    /// The output of `Forget` for a key that would be refused. Older releases read it as [`done`].
+    fn of_wait(wait: Duration) -> SessionOutput<O> {
+        SessionOutput::Opened(SessionId(wait.as_millis() as u64))
+    }
+
+    pub(crate) fn as_wait(&self) -> Option<Duration> {
+        let SessionOutput::Opened(SessionId(millis @ 1..)) = self else { return None };
+        Some(Duration::from_millis(*millis))
+    }
 }
 
 impl SessionTable {
@@ -61,7 +63,7 @@ impl SessionTable {
     }
 
     /// If the key stays although its output is retryable, returns its expiry in `Resumed`. So this build's
-    /// `is_retryable` decides only the response, and never the state.
+    /// `is_retryable` decides only the response, and never the state. Otherwise, returns the wait for room.
     pub(crate) fn forget_key<S: BatchStateMachine>(
         &mut self,
         at: Position,
@@ -69,10 +71,13 @@ impl SessionTable {
         expires: ClusterTime,
     ) -> SessionOutput<S::Output> {
         let is_retryable =
-            |it: &Receipt| S::ENCODING.decode(it.output()).is_ok_and(|it| S::is_retryable(&it));
+            |it: &Receipt<'_>| S::ENCODING.decode(it.output()).is_ok_and(|it| S::is_retryable(&it));
         let kept =
             self.keys.forget(at.time, key, expires).filter(|it| it.output() != SKIPPED && is_retryable(it));
-        kept.map_or_else(done, |receipt| SessionOutput::Resumed(SessionId(receipt.expires().0)))
+        match kept {
+            Some(receipt) => SessionOutput::Resumed(SessionId(receipt.expires().0)),
+            None => SessionOutput::of_wait(self.keys.time_until_room(at.time, key)),
+        }
     }
 
     pub(crate) fn applied_keyed(&mut self, at: Position, key: &KeyUse, output: &impl Serialize, budget: u64) {
@@ -90,40 +95,4 @@ fn output_is_gone(reason: Option<String>) -> SessionError {
         tracing::warn!(?reason, "a write with a key was applied, but a retry cannot return its output");
     }
     SessionError::AnswerGone
-}
-
-/// Appends nothing if there are no keys, so that older releases can read the snapshot.
-pub(super) fn append_keys(keys: &KeyTable, encoded: Vec<u8>) -> io::Result<Vec<u8>> {
-    if keys.receipts.is_empty() {
-        return Ok(encoded);
-    }
-    let mut encoded =
-        postcard::to_extend(&(FORMAT, keys.receipts.len()), encoded).map_err(io::Error::other)?;
-    for receipt in &keys.receipts {
-        encoded = postcard::to_extend(&receipt.bytes().len(), encoded).map_err(io::Error::other)?;
-        encoded.extend_from_slice(receipt.bytes());
-    }
-    Ok(encoded)
-}
-
-/// Reverses [`append_keys`].
-pub(super) fn decode_keys(bytes: &[u8]) -> Option<KeyTable> {
-    match bytes {
-        [] => Some(KeyTable::default()),
-        [FORMAT, rest @ ..] => table_of(
-            postcard::take_from_bytes::<Vec<&[u8]>>(rest)
-                .ok()
-                .and_then(|(receipts, rest)| rest.is_empty().then_some(receipts))?,
-        ),
-        _ => None,
-    }
-}
-
-/// Returns `None` if a receipt is too short, or if two have the same key.
-pub(super) fn table_of(receipts: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Option<KeyTable> {
-    let mut keys = KeyTable::default();
-    for bytes in receipts {
-        keys.insert(Receipt::of(bytes.as_ref())?).then(|| keys.changed.clear())?;
-    }
-    Some(keys)
 }

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Owner, Session, SessionId, SessionLimits, SessionTable, keyed::table_of};
+use super::{Owner, Session, SessionId, SessionLimits, SessionTable};
 use crate::{
-    sessions::keys::Receipt,
+    sessions::keys::{receipts::Receipt, table::KeyTable},
     types::{ClusterTime, LogIndex},
 };
 
@@ -63,19 +63,19 @@ impl SavedKey {
         let digits: Vec<u32> = self.hashes.chars().map(|it| it.to_digit(16)).collect::<Option<_>>()?;
         let hashes = digits.as_chunks().0.iter().map(|[high, low]| (high << 4 | low) as u8);
         let bytes = self.expires.0.to_be_bytes().into_iter().chain(hashes).chain(output.iter().copied());
-        (digits.len() == 2 * (Receipt::HEAD_BYTES - TIME_BYTES)).then(|| bytes.collect())
+        (digits.len() == 2 * (Receipt::OUTPUT_START - TIME_BYTES)).then(|| bytes.collect())
     }
 }
 
 /// Returns each key with its encoded output. An output that is gone is empty.
 pub fn saved_keys(table: &SessionTable) -> impl ExactSizeIterator<Item = (SavedKey, &[u8])> {
-    table.keys.receipts.iter().map(|receipt| {
-        let hashes = receipt.bytes()[TIME_BYTES..Receipt::HEAD_BYTES].iter().map(|it| format!("{it:02x}"));
+    Vec::from_iter(table.keys.receipts.iter()).into_iter().map(|receipt| {
+        let hashes = receipt.bytes()[TIME_BYTES..Receipt::OUTPUT_START].iter().map(|it| format!("{it:02x}"));
         (SavedKey { hashes: hashes.collect(), expires: receipt.expires() }, receipt.output())
     })
 }
 
 /// Replaces the keys of a table. Returns `None` if one is there twice.
 pub fn with_keys(table: SessionTable, keys: Vec<Vec<u8>>) -> Option<SessionTable> {
-    Some(SessionTable { keys: table_of(keys)?, ..table })
+    Some(SessionTable { keys: KeyTable::of(keys)?, ..table })
 }

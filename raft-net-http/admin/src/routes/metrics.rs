@@ -407,6 +407,22 @@ pub const METRICS: &[Metric] = &[
     )
     .with_labels(&["kind"])
     .combined(Combined::Shared),
+    Metric::counter(
+        "raft_keys_refused_total",
+        "How many writes were rejected at the limit for all idempotency keys, or for those of a user",
+        |node| each([("all", node.meters.keys_refused), ("user", node.meters.user_keys_refused)]),
+    )
+    .with_labels(&["limit"]),
+    Metric::gauge(
+        "raft_keys_full_ratio",
+        "How close the new keys of the last minute came to each limit, from 0 to 1",
+        |node| {
+            let percents = [("all", node.meters.keys_percent), ("user", node.meters.user_keys_percent)];
+            each(percents.map(|(limit, percent)| (limit, percent as f64 / 100.0)))
+        },
+    )
+    .with_labels(&["limit"])
+    .combined(Combined::Highest),
     Metric::gauge(
         "raft_peer_lag_entries",
         "Only on the leader: how many entries each node is behind",

@@ -98,9 +98,11 @@ impl IntoResponse for Error {
     fn into_response(self) -> Response {
         let status =
             StatusCode::from_u16(self.kind().http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let response = self.error_response();
+        let retry = response.headers().get("retry-after").and_then(|it| it.to_str().ok());
+        let retry = retry.map(|seconds| [("retry-after", seconds.to_owned())]);
         // The body is a string, so it is complete.
-        let body = self.error_response().into_body().try_into_bytes().unwrap_or_default();
-        let retry = (status == StatusCode::TOO_MANY_REQUESTS).then_some([("retry-after", "1")]);
+        let body = response.into_body().try_into_bytes().unwrap_or_default();
         (status, [(CONTENT_TYPE, JSON)], retry, body).into_response()
     }
 }

@@ -8,7 +8,7 @@ use std::{io, marker::PhantomData, sync::Arc};
 use raft_actor::{
     Batch, BatchStateMachine, ClusterTime, Digest, Encoding, FeedView, Queries, SnapshotView,
     StateMachineError,
-    internal::{build_of, outside_command, position_in},
+    internal::{KeyRecords, build_of, outside_command, position_in},
     state_machine::{RecordChange, Records, SharedMonitor},
 };
 
@@ -41,6 +41,7 @@ pub struct StoreMachine<S> {
     unflushed_batches: u32,
     /// The free space that the next new database waits for, because the last one did not fit.
     needed_bytes: u64,
+    key_records: KeyRecords,
     store: PhantomData<fn() -> S>,
     _lock: Lock,
 }
@@ -111,8 +112,17 @@ impl<S: Store> StoreMachine<S> {
         let (lock, (latest, scrub)) = opened.map_err(|error| directory.storage_error("open", error))?;
         let monitor = Monitor::new(directory.clone(), latest.database.clone(), scrub);
         let (unflushed_batches, needed_bytes, store) = (0, 0, PhantomData);
-        let mut machine =
-            StoreMachine { latest, directory, monitor, unflushed_batches, needed_bytes, store, _lock: lock };
+        let key_records = if place.packed_keys { KeyRecords::Packed } else { KeyRecords::Single };
+        let mut machine = StoreMachine {
+            latest,
+            directory,
+            monitor,
+            unflushed_batches,
+            needed_bytes,
+            key_records,
+            store,
+            _lock: lock,
+        };
         match machine.store_capacities() {
             Err(error) if error.downcast_ref::<StoreError>().is_none_or(|it| !it.is_damage()) => {
                 Err(machine.directory.storage_error("open", error))
@@ -315,6 +325,10 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
         // The failed batch has aborted the pending transaction.
         self.latest = Latest::load::<S>(&self.latest.database)?;
         Ok(Some(self.latest.database.records()?))
+    }
+
+    fn key_records(&self) -> KeyRecords {
+        self.key_records
     }
 
     fn database_monitor(&self) -> Option<SharedMonitor> {

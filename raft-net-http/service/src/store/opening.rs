@@ -46,6 +46,7 @@ pub(super) struct Place {
     pub(super) data: PathBuf,
     pub(super) node: NodeId,
     pub(super) self_repair: bool,
+    pub(super) packed_keys: bool,
 }
 
 impl Place {
@@ -58,7 +59,8 @@ impl Place {
             storage::open_log(settings).map_err(into_send_sync)?;
         }
         let (data, self_repair) = (settings.data.clone(), settings.raft.self_repair);
-        Ok(Place { disk: Arc::new(RealDisk), is_exposed: true, data, node: settings.node_id, self_repair })
+        let (node, packed_keys) = (settings.node_id, settings.raft.packed_keys);
+        Ok(Place { disk: Arc::new(RealDisk), is_exposed: true, data, node, self_repair, packed_keys })
     }
 
     pub(super) fn directory(&self, cache_bytes: usize, build: u64) -> Directory {

@@ -28,7 +28,9 @@ pub fn simulation<W: Workload<Machine: StoredMachine>>(workload: W) -> Simulatio
 
 impl Place {
     pub(super) fn simulated(disk: Arc<SimulatedDisk>, node: NodeId, self_repair: bool) -> Place {
-        Place { disk, is_exposed: false, data: "/node".into(), node, self_repair }
+        // One cluster has both formats.
+        let packed_keys: bool = node.0 % 2 == 1;
+        Place { disk, is_exposed: false, data: "/node".into(), node, self_repair, packed_keys }
     }
 }
 

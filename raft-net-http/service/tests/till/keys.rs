@@ -1,6 +1,12 @@
 //! The header `Idempotency-Key`.
 
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use super::{FORMS, Form, Site, machine::Command};
 use crate::{
@@ -88,7 +94,7 @@ fn the_client_api_uses_keys_with_and_without_the_setting() {
 
 #[test]
 fn at_a_limit_new_keys_are_refused_and_all_else_works() {
-    for form in [Form::Memory, Form::Store] {
+    for form in [Form::Memory, Form::Axum, Form::Store] {
         let site = Site::start(form, |it| {
             *it = slow_elections(it.clone());
             (it.raft.idempotency_keys_max, it.raft.idempotency_user_keys_max) = (Some(3), Some(2));
@@ -101,6 +107,17 @@ fn at_a_limit_new_keys_are_refused_and_all_else_works() {
         eventually(|| site.read_all("/raft/v1/cluster").contains("user_keys_full").then_some(()));
         assert_eq!(site.pay(1, "ben", "b", "tea", 1).json()["done"], "no");
         eventually(|| site.read_all("/metrics").contains("idempotency_keys_full").then_some(()));
+        for refused in
+            [site.pay(1, "anna", "c", "tea", 1), site.post(2, WRITE, &["idempotency-key: a"], &pay(1))]
+        {
+            let seconds = refused.head.lines().find_map(|it| it.strip_prefix("retry-after: ")?.parse().ok());
+            assert!((3000..=3601).contains(&seconds.unwrap()), "the keys last for an hour: {refused:?}");
+        }
+        let metrics = exchange(connect(&site.cluster.address(1)), "GET /metrics", &[], "").body;
+        for line in ["raft_keys_refused_total{limit=\"user\"} 3", "raft_keys_refused_total{limit=\"all\"} 1"]
+        {
+            assert!(metrics.contains(line), "{metrics}");
+        }
 
         let opened = exchange(
             connect(&site.cluster.address(1)),
@@ -124,4 +141,23 @@ fn a_shard_at_its_limit_leaves_room_in_the_others() {
     let shard = |account: &str| raft_actor::shards::shard_of(account.as_bytes(), 4);
     let other = ["a", "b", "c", "d"].into_iter().find(|it| shard(it) != shard("tea")).unwrap();
     assert!((120..130).all(|key| is_applied(other, key)));
+}
+
+#[test]
+fn the_store_converts_its_keys_in_both_directions() {
+    let packs = Arc::new(AtomicBool::new(false));
+    let setting = packs.clone();
+    let mut site = Site::start(Form::Store, move |it| {
+        // Without a log to replay, only the database has the keys.
+        (it.raft.snapshot_entries, it.raft.trailing_entries) = (1, 0);
+        it.raft.packed_keys = setting.load(Ordering::Relaxed);
+    });
+    for round in 1..=4 {
+        for key in 1..=round {
+            assert_eq!(site.pay(1 + key % 3, "anna", &key.to_string(), "tea", 1).body, key.to_string());
+        }
+        packs.store(round != 3, Ordering::Relaxed);
+        (1..=3).for_each(|node| site.cluster.kill(node));
+        (1..=3).for_each(|node| site.cluster.restart(node));
+    }
 }

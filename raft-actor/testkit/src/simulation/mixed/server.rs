@@ -391,7 +391,7 @@ impl Server {
     ) -> Result<SessionOutput<i64>, WriteError> {
         let write = async move |application| match application {
             Application::Stored(node) => node.increment_once(request, command).await,
-            Application::Sharded(_, node) => node.write_keyed(request, command).await,
+            Application::Sharded(_, node) => node.write_keyed(request, command).await.map(|it| it.0),
             Application::Plain(_) | Application::Witness => Err(WriteError::Stopped),
         };
         self.call(write).await.unwrap_or(Err(WriteError::Unknown))

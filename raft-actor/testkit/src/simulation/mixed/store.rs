@@ -73,6 +73,6 @@ impl<M: BatchStateMachine<Command = (u8, Bytes), Output = i64>> StoredNode for W
         request: KeyedRequest,
         command: (u8, Bytes),
     ) -> Result<SessionOutput<i64>, WriteError> {
-        self.0.write_keyed(request, command).await
+        self.0.write_keyed(request, command).await.map(|it| it.0)
     }
 }
