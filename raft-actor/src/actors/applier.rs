@@ -331,7 +331,7 @@ impl Applier {
             }
             machine.state_machine.raise_counters(last.index.0)?;
             machine.applied.0 = last;
-            machine.snapshot(id, true)
+            machine.snapshot(id)
         };
         let (mut view, mut pause) = (self.on_worker(context, skip).await??, RETRY_MIN);
         let snapshot = loop {
@@ -353,7 +353,7 @@ impl Applier {
                     break None;
                 }
             }
-            view = self.on_worker(context, move |machine| machine.snapshot(id, true)).await??;
+            view = self.on_worker(context, move |machine| machine.snapshot(id)).await??;
         };
         self.consensus.send(Input::IndexesSkipped { snapshot }.into());
         Ok(())
@@ -650,15 +650,15 @@ impl Machine {
     }
 
     /// Returns a view of the state with its description. The node survives the inner error.
-    fn snapshot(&mut self, id: u64, with_state: bool) -> Result<View, StateMachineError> {
+    fn snapshot(&mut self, id: u64) -> Result<View, StateMachineError> {
         // The log will be purged up to this snapshot, so the state must survive a power failure. Flush it
         // before there is a view, because some databases can't flush everything while a reader is open.
-        Ok(self.sync()?.and_then(|()| self.view(id, with_state)))
+        Ok(self.sync()?.and_then(|()| self.view(id, true)))
     }
 
     /// Does the same as [`Machine::snapshot`]. A backup replaces no log, so it also works on a full disk.
     fn backup(&mut self, id: u64) -> Result<View, StateMachineError> {
-        Ok(match self.sync()? {
+        Ok(match self.begin_sync()? {
             Ok(()) | Err(SnapshotError::NoSpace { .. }) => self.view(id, true),
             Err(error) => Err(error),
         })

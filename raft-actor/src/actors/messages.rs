@@ -29,6 +29,7 @@ use crate::{
     meters::Meters,
     runtime::{Slot, Watch, mailbox::Addr},
     state_machine::DatabaseMonitor,
+    state_machine::SharedMonitor,
     status::{StateDigest, Status},
     storage::Erasure,
     storage::Findings,
@@ -335,6 +336,8 @@ pub(crate) enum ToSnapshotter {
         view: SnapshotView,
         /// Whether the node continues if the snapshot can't be written.
         is_optional: bool,
+        /// The snapshot lets the node purge its log, so it waits for the fsync of this database.
+        database: Option<SharedMonitor>,
     },
     /// Read a chunk of a snapshot, and send it to a peer.
     Send {

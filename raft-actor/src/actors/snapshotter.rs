@@ -16,7 +16,9 @@ use crate::{
         Affinity,
         actor::{Actor, Context, catch_panic},
         mailbox::Addr,
+        on_worker,
     },
+    state_machine::SharedMonitor,
     storage::{SnapshotStorage, StorageError},
 };
 
@@ -41,8 +43,8 @@ impl Snapshotter {
         context: &mut Context<ToSnapshotter>,
     ) -> Result<(), StorageError> {
         match message {
-            ToSnapshotter::Write { snapshot, view, is_optional } => {
-                self.write(snapshot, view, is_optional, context);
+            ToSnapshotter::Write { snapshot, view, is_optional, database } => {
+                self.write(snapshot, view, is_optional, database, context);
             }
             ToSnapshotter::Send { term, snapshot, offset, bytes_max, replicator } => {
                 let Some(data) = self.read_chunk(snapshot.id, offset, bytes_max).await? else {
@@ -97,6 +99,7 @@ impl Snapshotter {
         snapshot: SnapshotMeta,
         view: SnapshotView,
         is_optional: bool,
+        database: Option<SharedMonitor>,
         context: &Context<ToSnapshotter>,
     ) {
         let (storage, consensus) = (self.storage.clone(), self.consensus.clone());
@@ -111,7 +114,20 @@ impl Snapshotter {
                 }
             })
         });
+        let runtime = context.runtime().clone();
         let task = async move {
+            if let Some(database) = database {
+                match on_worker(&*runtime, "database", move || database.finish_sync()).await {
+                    Some(Ok(())) => {}
+                    Some(Err(SnapshotError::NoSpace { reason })) => {
+                        return consensus.send(ToConsensus::NoSpaceForSnapshot { received: None, reason });
+                    }
+                    Some(Err(error)) => {
+                        return consensus.send(Input::SnapshotFailed { reason: error.to_string() }.into());
+                    }
+                    None => return,
+                }
+            }
             let written = storage.write(snapshot, view).await;
             if let Some(reason) = failure.get().cloned() {
                 return consensus.send(Input::SnapshotFailed { reason }.into());

@@ -4,6 +4,8 @@
 
 use std::sync::Arc;
 
+use crate::error::SnapshotError;
+
 pub type SharedMonitor = Arc<dyn DatabaseMonitor>;
 
 /// Describes the current database of a state machine, on any thread.
@@ -24,7 +26,14 @@ pub trait DatabaseMonitor: Send + Sync + 'static {
     /// Makes the next call of `BatchStateMachine::rewrite_database` copy the database.
     fn request_rewrite(&self) {}
 
-    /// Does a part of the background work, and scrubs about `scrub_bytes`. Only this method may block.
+    /// Does the same as `BatchStateMachine::sync`, between two batches, but leaves the fsync to
+    /// [`DatabaseMonitor::finish_sync`]. After `false`, only `sync` can say what is wrong.
+    fn begin_sync(&self) -> bool;
+
+    /// Blocks until that state is durable. Batches can run meanwhile.
+    fn finish_sync(&self) -> Result<(), SnapshotError>;
+
+    /// Does a part of the background work, and scrubs about `scrub_bytes`. This can block.
     fn work(&self, scrub_bytes: u64) -> DatabaseWork;
 }
 

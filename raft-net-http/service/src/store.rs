@@ -4,6 +4,7 @@
 //! database* has a complete program.
 
 mod capacities;
+mod cursor;
 mod database;
 mod directory;
 mod error;

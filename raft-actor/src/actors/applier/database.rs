@@ -95,6 +95,11 @@ impl Machine {
         rewritten.map_err(|error| format!("cannot write a new copy of the database: {error}"))
     }
 
+    /// Does the same as [`Machine::sync`], but a database with a monitor leaves its fsync to the snapshotter.
+    pub(super) fn begin_sync(&mut self) -> Result<Result<(), SnapshotError>, StateMachineError> {
+        if self.database.as_ref().is_some_and(|it| it.begin_sync()) { Ok(Ok(())) } else { self.sync() }
+    }
+
     /// Flushes the state before a snapshot. The node survives the inner error.
     pub(super) fn sync(&mut self) -> Result<Result<(), SnapshotError>, StateMachineError> {
         let Err(error) = self.state_machine.sync() else { return Ok(Ok(())) };

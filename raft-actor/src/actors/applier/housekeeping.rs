@@ -45,7 +45,9 @@ impl Applier {
     ) -> Result<(), Stop> {
         let deferred = match job {
             Job::Snapshot { with_state, is_optional } => {
-                match self.view(move |it, id| it.snapshot(id, with_state), if_large, context).await? {
+                let take =
+                    move |it: &mut Machine, id| Ok(it.begin_sync()?.and_then(|()| it.view(id, with_state)));
+                match self.view(take, if_large, context).await? {
                     Some(view) => {
                         self.store(view, with_state, is_optional);
                         return Ok(());
@@ -132,7 +134,8 @@ impl Applier {
         let Some((_, snapshotter)) = &self.snapshots else { return };
         match view {
             Ok((snapshot, view)) => {
-                snapshotter.send(ToSnapshotter::Write { snapshot, view, is_optional });
+                let database = self.machine.as_ref().and_then(|it| it.database.clone());
+                snapshotter.send(ToSnapshotter::Write { snapshot, view, is_optional, database });
             }
             Err(SnapshotError::Failed { reason } | SnapshotError::Outdated { reason }) => {
                 self.consensus.send(Input::SnapshotFailed { reason }.into())

@@ -1,6 +1,8 @@
 //! The redb database: its tables, the checksums of its rows, and its commits.
 
 use std::{
+    collections::VecDeque,
+    ops::Bound,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -10,7 +12,6 @@ use std::{
 
 use crc_fast::{CrcAlgorithm, Digest};
 use raft_actor::state_machine::{RecordChange, Records, StateMachineError};
-use raft_storage_file::disk::DiskFile;
 use redb::{
     AccessGuard, Durability, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition,
     WriteTransaction,
@@ -18,7 +19,7 @@ use redb::{
 
 use super::{
     capacities::{CAPACITIES_KEY, Capacities},
-    error::{StoreError, failed_flush},
+    error::StoreError,
     file::StoreFile,
     health::Health,
     size::{Change, Size},
@@ -26,6 +27,7 @@ use super::{
 
 pub(super) type Raw = &'static [u8];
 pub(super) type Row = (Vec<u8>, Vec<u8>);
+pub(super) type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 
 /// The number in the names is the version of the format.
 pub(super) const ROWS: TableDefinition<Raw, Raw> = TableDefinition::new("rows-1");
@@ -35,7 +37,10 @@ const CAPACITIES: TableDefinition<Raw, Raw> = TableDefinition::new("capacities-1
 /// A commit reads every changed page again, so a transaction must not grow far beyond the cache.
 const EVICTED_PAGES_MAX: u64 = 1024;
 
-/// redb copies and hashes each page that a transaction changes. So batches share a transaction, until a scan,
+/// Limits what a scan reads ahead.
+const PAGE_BYTES: usize = 32 << 10;
+
+/// redb copies and hashes each page that a transaction changes. So batches share a transaction, until a digest,
 /// a flush or a full cache needs its commit.
 struct Pending {
     write: WriteTransaction,
@@ -56,14 +61,12 @@ pub(super) struct Database {
 struct Open {
     pending: Option<Pending>,
     redb: redb::Database,
-    /// Whether the disk may lack a batch.
+    /// Whether a batch is newer than the last commit with an fsync.
     has_changes: bool,
 }
 
 pub(super) struct Handles {
     pub(super) file: Arc<StoreFile>,
-    /// A descriptor of its own, so that an fsync does not consume an error that redb must see.
-    pub(super) for_sync: Arc<dyn DiskFile>,
     /// See `Disk::file_id`.
     pub(super) id: Option<u128>,
 }
@@ -85,6 +88,7 @@ impl Open {
 
 impl Database {
     pub(super) fn new(redb: redb::Database, health: Arc<Health>, handles: Handles) -> Database {
+        handles.file.queue_syncs();
         let open = Mutex::new(Some(Open { pending: None, redb, has_changes: false }));
         Database {
             open,
@@ -238,8 +242,34 @@ impl Database {
         })
     }
 
-    /// Commits all batches with an fsync, unless the disk is full.
-    pub(super) fn flush(&self) -> Result<(), StoreError> {
+    /// Returns the latest rows between two keys, from either end, without a commit. It returns at least one,
+    /// if there is one, and stops at `rows_max` or after [`PAGE_BYTES`].
+    pub(super) fn page(
+        &self,
+        bounds: Bounds<'_>,
+        is_forward: bool,
+        rows_max: usize,
+    ) -> Result<VecDeque<Row>, StoreError> {
+        let read = |mut range: redb::Range<'_, Raw, Raw>| {
+            let (mut rows, mut bytes) = (VecDeque::with_capacity(rows_max), 0);
+            while rows.len() < rows_max
+                && bytes < PAGE_BYTES
+                && let Some(row) = if is_forward { range.next() } else { range.next_back() }
+            {
+                let (key, value) = verified_row(row)?;
+                bytes += key.len() + value.len();
+                rows.push_back((key, value));
+            }
+            Ok(rows)
+        };
+        self.access(&mut self.lock(), |open| match &open.pending {
+            Some(pending) => read(pending.write.open_table(ROWS)?.range(bounds)?),
+            None => read(open.redb.begin_read()?.open_table(ROWS)?.range(bounds)?),
+        })
+    }
+
+    /// Commits all batches, and queues the writes and the fsync. Does nothing while the disk is full.
+    pub(super) fn begin_flush(&self) -> Result<(), StoreError> {
         let (mut slot, file) = (self.lock(), self.file()?);
         self.access(&mut slot, |open| {
             // Each attempt would add to the backlog.
@@ -248,30 +278,51 @@ impl Database {
                 write.set_durability(Durability::Immediate)?;
                 // After a crash, redb would otherwise read the whole file before it opens it.
                 write.set_quick_repair(true);
+                file.queue_writes();
                 write.commit()?;
-                open.has_changes &= file.lack_of_space().is_some();
+                open.has_changes = false;
             }
             Ok(())
         })
     }
 
-    /// Makes all batches durable. The error of a full disk has the kind `StorageFull`, and is not final.
-    pub(super) fn sync(&self) -> Result<(), StoreError> {
+    /// Commits all batches with an fsync, unless the disk is full. Other threads wait only for the commit.
+    pub(super) fn flush(&self) -> Result<(), StoreError> {
+        self.begin_flush()?;
+        self.drain().map(drop)
+    }
+
+    /// Returns whether the backlog of the file is on disk.
+    pub(super) fn drain(&self) -> Result<bool, StoreError> {
+        let file = self.file()?;
+        self.health.guard(|| Ok(file.drain()?))
+    }
+
+    /// Returns whether [`Database::finish_sync`] makes all batches durable.
+    pub(super) fn begin_sync(&self) -> Result<bool, StoreError> {
         let has_changes = || self.access(&mut self.lock(), |open| Ok(open.has_changes));
         if has_changes()? {
-            self.flush()?;
+            self.begin_flush()?;
         }
-        match has_changes()? {
-            true => Err(StoreError::no_space(self.file()?.lack_of_space())),
-            false => Ok(()),
+        Ok(!has_changes()?)
+    }
+
+    /// The error of a full disk has the kind `StorageFull`, and is not final.
+    pub(super) fn finish_sync(&self) -> Result<(), StoreError> {
+        let (is_drained, file) = (self.drain()?, self.file()?);
+        if is_drained || !file.has_queued_sync() {
+            Ok(())
+        } else {
+            Err(StoreError::no_space(file.lack_of_space()))
         }
     }
 
-    /// Flushes from another thread. Commands wait only for what the first fsync has left.
-    pub(super) fn flush_concurrently(&self) -> Result<(), StoreError> {
-        let file = &self.handles()?.for_sync;
-        self.health.guard(|| Ok(file.sync_data().map_err(failed_flush)?))?;
-        self.flush()
+    /// Makes all batches durable, with the same errors.
+    pub(super) fn sync(&self) -> Result<(), StoreError> {
+        match self.begin_sync()? {
+            true => self.finish_sync(),
+            false => Err(StoreError::no_space(self.file()?.lack_of_space())),
+        }
     }
 
     pub(super) fn records(&self) -> Result<Records, StoreError> {

@@ -140,7 +140,7 @@ impl Directory {
             verify_rows(&redb)?;
             file.save()?;
         }
-        Ok((redb, Handles { file, for_sync: self.disk.open(path)?, id: self.disk.file_id(path)? }))
+        Ok((redb, Handles { file, id: self.disk.file_id(path)? }))
     }
 
     /// Writes a new database with these ascending rows of at least `bytes`, and renames it over the current

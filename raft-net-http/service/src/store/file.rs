@@ -1,4 +1,5 @@
-//! The storage under redb. It verifies each page that redb reads, and hides a full disk from it.
+//! The storage under redb. It verifies each page that redb reads, and hides a full disk and the
+//! time of an fsync from it.
 
 mod backlog;
 mod checksums;
@@ -8,25 +9,38 @@ mod pages;
 use std::{
     io,
     ops::Range,
-    sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+    sync::{
+        Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
 };
 
 use raft_storage_file::disk::DiskFile;
 use redb::{BackendError, StorageBackend};
 
 use self::{
-    backlog::Backlog,
+    backlog::{Backlog, Step},
     checksums::PAGE_BYTES,
     pages::{Pages, page_at},
 };
 pub(super) use self::{checksums::Facts, lock::FileLock};
-use super::{error::is_no_space, health::Health};
+use super::{
+    error::{failed_flush, is_no_space},
+    health::Health,
+};
+
+/// Commands wait for a disk that is further behind than this. A flush alone can queue half of the cache.
+const BACKLOG_PAGES_MAX: usize = (128 << 20) / PAGE_BYTES;
 
 #[derive(Debug)]
 pub(super) struct StoreFile {
     content: RwLock<Content>,
-    /// The error of the full disk, while there is a backlog. The actors read it, so it has its own lock.
+    /// The error of the full disk, until the backlog is empty. The actors read it, so it has its own lock.
     lack_of_space: Mutex<Option<String>>,
+    queues_syncs: AtomicBool,
+    /// Locked by the thread that carries out the backlog.
+    draining: Mutex<()>,
     pub(super) facts: Facts,
     health: Arc<Health>,
 }
@@ -46,7 +60,8 @@ impl StoreFile {
     ) -> io::Result<Arc<StoreFile>> {
         let (disk, facts) = Pages::open(database, checksums, trusts)?;
         let content = RwLock::new(Content { disk, backlog: Backlog::default() });
-        Ok(Arc::new(StoreFile { content, lack_of_space: Mutex::new(None), facts, health }))
+        let (lack_of_space, queues_syncs, draining) = Default::default();
+        Ok(Arc::new(StoreFile { content, lack_of_space, queues_syncs, draining, facts, health }))
     }
 
     /// Returns whether redb must verify the whole file when it opens it. [`StoreFile::save`] must follow.
@@ -68,18 +83,50 @@ impl StoreFile {
         self.lack_of_space.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Writes as much of the backlog as fits.
-    pub(super) fn retry(&self) -> io::Result<()> {
-        if self.lack_of_space().is_none() {
-            return Ok(());
-        }
-        self.health.io(|| {
-            let Content { disk, backlog } = &mut *self.exclusive();
-            match backlog.drain_to(disk, &self.facts) {
-                Err(error) if is_no_space(error.kind()) => Ok(()),
-                drained => drained.map(|()| self.set_lack_of_space(None)),
+    /// From now on, redb's fsyncs only join the backlog. So a commit is durable after [`StoreFile::drain`].
+    pub(super) fn queue_syncs(&self) {
+        self.queues_syncs.store(true, Ordering::Relaxed);
+    }
+
+    /// Lets all changes join the backlog, until it is drained.
+    pub(super) fn queue_writes(&self) {
+        self.exclusive().backlog.begin();
+    }
+
+    pub(super) fn has_queued_sync(&self) -> bool {
+        self.shared().backlog.has_sync()
+    }
+
+    pub(super) fn is_backlog_long(&self) -> bool {
+        self.shared().backlog.pages() > BACKLOG_PAGES_MAX && self.lack_of_space().is_none()
+    }
+
+    /// Writes as much of the backlog as fits, and returns whether that was all. redb can continue meanwhile.
+    pub(super) fn drain(&self) -> io::Result<bool> {
+        let _guard = self.draining.lock();
+        loop {
+            let step = self.health.io(|| {
+                let Content { disk, backlog } = &mut *self.exclusive();
+                match backlog.step(disk, &self.facts) {
+                    Err(error) if is_no_space(error.kind()) => {
+                        self.note_full_disk(&error);
+                        Ok(None)
+                    }
+                    Ok(Step::Empty) => {
+                        self.set_lack_of_space(None);
+                        Ok(Some(Step::Empty))
+                    }
+                    step => step.map(Some),
+                }
+            })?;
+            match step {
+                None => return Ok(false),
+                Some(Step::Empty) => return Ok(true),
+                // The lock is not fair.
+                Some(Step::Written) => thread::yield_now(),
+                Some(Step::NeedsSync(file)) => self.health.io(|| file.sync_data().map_err(failed_flush))?,
             }
-        })
+        }
     }
 
     /// Verifies the pages on disk from `offset` on, and advances it, at the end to 0. Returns the bytes that
@@ -142,15 +189,17 @@ impl StoreFile {
             let Content { disk, backlog } = &mut *self.exclusive();
             if backlog.is_empty() {
                 match on_disk(disk) {
-                    Err(error) if is_no_space(error.kind()) => {
-                        self.set_lack_of_space(Some(format!("{}: {error}", self.health.directory.display())));
-                    }
+                    Err(error) if is_no_space(error.kind()) => self.note_full_disk(&error),
                     done => return done,
                 }
             }
             in_backlog(backlog);
             Ok(())
         })
+    }
+
+    fn note_full_disk(&self, error: &io::Error) {
+        self.set_lack_of_space(Some(format!("{}: {error}", self.health.directory.display())));
     }
 
     fn set_lack_of_space(&self, error: Option<String>) {
@@ -208,10 +257,15 @@ impl StorageBackend for Backend {
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
+        if self.0.queues_syncs.load(Ordering::Relaxed) {
+            return Ok(self.0.health.io(|| Ok(())).map(|()| self.0.exclusive().backlog.sync())?);
+        }
         Ok(self.0.change(|disk| disk.sync(&self.0.facts), Backlog::sync)?)
     }
 
     fn close(&self) -> Result<(), BackendError> {
+        // After an error, the next start replays the log.
+        let _ = self.0.drain();
         self.1.as_ref().map_or(Ok(()), FileLock::release)
     }
 }

@@ -173,7 +173,7 @@ impl<S: Store> StoreMachine<S> {
             (View::frozen(&self.latest.database, Schema(S::TABLES))?, self.latest.database.clone());
         Ok(Digest::of_bytes(move |writer| {
             if flushes {
-                database.flush_concurrently().map_err(io::Error::other)?;
+                database.flush().map_err(io::Error::other)?;
             }
             snapshot::write_hashes(&view, writer)
         }))
@@ -236,12 +236,15 @@ impl<S: Store> StoreMachine<S> {
             self.latest = Latest::of::<S>(&tables, &database)?;
             Ok(records)
         })?;
+        if database.file()?.is_backlog_long() {
+            database.drain()?;
+        }
         // Writes can fill the disk between two steps of the background work.
         self.monitor.limit_growth(true);
         self.unflushed_batches += 1;
         if self.unflushed_batches > UNFLUSHED_BATCHES_MAX {
             self.unflushed_batches = 0;
-            database.flush()?;
+            database.begin_flush()?;
         }
         Ok(())
     }
@@ -376,7 +379,8 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
     fn snapshot(&mut self) -> Result<Option<SnapshotView>, StateMachineError> {
         // The node has just flushed, but redb then frees pages in an unflushed commit of its own.
         let view = self.export()?;
-        self.latest.database.flush()?;
+        self.latest.database.begin_flush()?;
+        self.unflushed_batches = 0;
         Ok(Some(view))
     }
 

@@ -5,7 +5,10 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use raft_actor::internal::{DatabaseFailure, DatabaseMonitor, DatabaseWork};
+use raft_actor::{
+    error::SnapshotError,
+    internal::{DatabaseFailure, DatabaseMonitor, DatabaseWork},
+};
 
 use super::{database::Database, directory::Directory, error::StoreError, export::Export, scrub::Scrub};
 
@@ -84,7 +87,7 @@ impl Monitor {
     fn work_on(&self, current: &mut Current, scrub_bytes: u64) -> Result<DatabaseWork, StoreError> {
         let (Current { database, scrub, findings }, directory) = (current, &self.directory);
         let file = database.file()?;
-        database.health.guard(|| Ok(file.retry()?))?;
+        database.health.guard(|| Ok(file.drain()?))?;
         let mut scrub = lock(scrub);
         let mut work = scrub.step(database, scrub_bytes)?;
         let is_gone = self.replacing.try_lock().is_ok_and(|_guard| !directory.contains(database));
@@ -122,6 +125,19 @@ impl DatabaseMonitor for Monitor {
 
     fn request_rewrite(&self) {
         self.is_rewrite_requested.store(true, Ordering::Relaxed);
+    }
+
+    fn begin_sync(&self) -> bool {
+        let database = lock(&self.current).database.clone();
+        database.begin_sync().unwrap_or(false)
+    }
+
+    fn finish_sync(&self) -> Result<(), SnapshotError> {
+        let database = lock(&self.current).database.clone();
+        database.finish_sync().map_err(|error| match database.health.failure() {
+            None => SnapshotError::NoSpace { reason: error.to_string() },
+            Some(_) => SnapshotError::Outdated { reason: error.to_string() },
+        })
     }
 
     fn work(&self, scrub_bytes: u64) -> DatabaseWork {

@@ -13,7 +13,8 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     capacities::Capacities,
-    database::{Database, ROWS, Raw, Row, verified_row, verified_value, with_checksum},
+    cursor::{Cursor, bounds},
+    database::{Database, ROWS, Raw, Row, verified_value, with_checksum},
     error::StoreError,
     health::Health,
     key::{Key, Prefix, after, row_key},
@@ -33,8 +34,7 @@ pub struct View<'a> {
 
 enum Source<'a> {
     Read(ReadOnlyTable<Raw, Raw>),
-    /// The first scan opens the table.
-    Current(Arc<Database>, OnceLock<Result<ReadOnlyTable<Raw, Raw>, StoreError>>),
+    Current(Arc<Database>),
     Write(redb::Table<'a, Raw, Raw>),
 }
 
@@ -113,7 +113,7 @@ impl<'a> View<'a> {
 
     /// Returns a view that is valid until the next batch.
     pub(super) fn current(database: &Arc<Database>, schema: Schema) -> View<'a> {
-        View::new(Source::Current(database.clone(), OnceLock::new()), database, schema)
+        View::new(Source::Current(database.clone()), database, schema)
     }
 
     /// Replaces a result of the application with any error that the application has ignored.
@@ -122,24 +122,20 @@ impl<'a> View<'a> {
     }
 
     pub(super) fn scan(&self, start: &[u8], end: Option<&[u8]>) -> Result<Scan<'_>, StoreError> {
-        let bounds =
-            (Bound::Included(start), end.map_or(Bound::Unbounded, |end| Bound::Excluded(end.max(start))));
-        let range = self.noted(match &self.source {
-            Source::Read(rows) => self.health.guard(|| Ok(rows.range(bounds)?)),
-            Source::Write(rows) => self.health.guard(|| Ok(rows.range(bounds)?)),
-            Source::Current(database, rows) => match rows.get_or_init(|| database.read(ROWS)) {
-                Ok(rows) => self.health.guard(|| Ok(rows.range(bounds)?)),
-                Err(error) => Err(error.clone()),
-            },
+        let end = end.map(|end| end.max(start));
+        let cursor = self.noted(match &self.source {
+            Source::Read(rows) => self.health.guard(|| Ok(Cursor::Open(rows.range(bounds(start, end))?))),
+            Source::Write(rows) => self.health.guard(|| Ok(Cursor::Open(rows.range(bounds(start, end))?))),
+            Source::Current(database) => Ok(Cursor::paged(database, start, end)),
         })?;
-        Ok(Scan { range: Some(range), health: &self.health, error: &self.error })
+        Ok(Scan { cursor: Some(cursor), health: &self.health, error: &self.error })
     }
 
     fn get_raw(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         self.noted(match &self.source {
             Source::Read(rows) => self.health.guard(|| verified_value(rows, key)),
             Source::Write(rows) => self.health.guard(|| verified_value(rows, key)),
-            Source::Current(database, _) => database.get(key),
+            Source::Current(database) => database.get(key),
         })
     }
 
@@ -238,20 +234,18 @@ impl<'a> Deref for Transaction<'a> {
 /// Rows as bytes.
 pub(super) struct Scan<'a> {
     /// `None` after an error, so that a loop that ignores errors ends.
-    range: Option<redb::Range<'a, Raw, Raw>>,
+    cursor: Option<Cursor<'a>>,
     health: &'a Health,
     error: &'a OnceLock<StoreError>,
 }
 
 impl Scan<'_> {
     fn step(&mut self, is_forward: bool) -> Option<Result<Row, StoreError>> {
-        let range = self.range.as_mut()?;
-        let step = || if is_forward { range.next() } else { range.next_back() }.map(verified_row).transpose();
-        self.health.guard(step).map_err(|error| self.end(error)).transpose()
+        self.cursor.as_mut()?.step(self.health, is_forward).map_err(|error| self.end(error)).transpose()
     }
 
     fn end(&mut self, error: StoreError) -> StoreError {
-        self.range = None;
+        self.cursor = None;
         self.error.get_or_init(|| error.clone());
         error
     }

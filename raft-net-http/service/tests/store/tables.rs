@@ -48,6 +48,32 @@ async fn ranges_and_prefixes_select_the_same_keys_as_in_a_sorted_set() {
 }
 
 #[tokio::test]
+async fn a_read_gets_each_row_once_from_either_end_of_a_long_range() {
+    let data = tempfile::tempdir().unwrap();
+    let raft = alone::<Shop>(data.path()).await.unwrap();
+    // A page of a scan ends after some rows, or after some bytes.
+    let all = Vec::from_iter((0..120).map(|it| (vec![it; if it % 9 == 0 { 20_000 } else { 1 }], 0)));
+    for (bytes, number) in all.clone() {
+        raft.write(Command::Mark(bytes, number)).await.unwrap();
+    }
+    let checked = raft.read(move |tables| {
+        let mut random = fastrand::Rng::with_seed(1);
+        for forward_share in 0..=20 {
+            let (mut rows, mut expected) = (tables.range(MARKS, ..).unwrap(), all.iter().cloned());
+            for _ in 0..all.len() + 3 {
+                let (row, key) = match random.u8(..20) < forward_share {
+                    true => (rows.next(), expected.next()),
+                    false => (rows.next_back(), expected.next_back()),
+                };
+                assert!(row.map(|it| it.unwrap().0) == key);
+            }
+        }
+    });
+    checked.await.unwrap();
+    raft.node().shutdown().await;
+}
+
+#[tokio::test]
 async fn a_backup_restores_rows_deadlines_and_queues_and_raises_counters() {
     let data = tempfile::tempdir().unwrap();
     let [old, new, file] = ["old", "new", "backup"].map(|name| data.path().join(name));

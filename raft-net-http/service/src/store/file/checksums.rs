@@ -98,8 +98,12 @@ impl Checksums {
         Some((Checksums { file, pages, saved_sectors, changed_sectors: BTreeSet::new() }, facts))
     }
 
-    /// Writes the changes, for a database whose header is about to change. [`Checksums::sync`] must follow.
-    pub(super) fn save(&mut self, [old_header, new_header]: [&[u8]; 2], facts: &Facts) -> io::Result<()> {
+    /// Writes the changes, for a database whose header is about to change. Returns the file to flush.
+    pub(super) fn save(
+        &mut self,
+        [old_header, new_header]: [&[u8]; 2],
+        facts: &Facts,
+    ) -> io::Result<Arc<dyn DiskFile>> {
         let sectors = self.pages.len().div_ceil(PAGES_PER_SECTOR);
         let changed = self.changed_sectors.range(..self.saved_sectors.min(sectors)).copied();
         for sector in changed.chain(self.saved_sectors..sectors) {
@@ -114,11 +118,7 @@ impl Checksums {
         let [old_header, new_header] = [old_header, new_header].map(header_checksum);
         let (build, Size { in_snapshot, in_pages }) = (facts.build.load(Relaxed), facts.size());
         let first = [MARK, old_header, new_header, self.pages.len() as u64, build, in_snapshot, in_pages];
-        self.write(0, first.into_iter().flat_map(u64::to_le_bytes).collect())
-    }
-
-    pub(super) fn sync(&self) -> io::Result<()> {
-        self.file.sync_data()
+        self.write(0, first.into_iter().flat_map(u64::to_le_bytes).collect()).map(|()| self.file.clone())
     }
 
     fn write(&self, number: usize, mut sector: Vec<u8>) -> io::Result<()> {

@@ -107,16 +107,24 @@ impl Pages {
     /// The caller can repeat this after an error for lack of space.
     pub(super) fn sync(&mut self, facts: &Facts) -> io::Result<()> {
         // The system may have dropped the data of a failed fsync, so that never counts as a full disk.
+        self.save_checksums(facts)?.map_or(Ok(()), |file| file.sync_data()).map_err(failed_flush)?;
+        self.save_header()?.sync_data().map_err(failed_flush)
+    }
+
+    /// The first half of [`Pages::sync`]. Returns the file to flush, if it has changed.
+    pub(super) fn save_checksums(&mut self, facts: &Facts) -> io::Result<Option<Arc<dyn DiskFile>>> {
+        // An incomplete table must not outlive a crash.
+        let header = self.new_header.as_ref().filter(|_| !self.is_learning);
+        header.map(|header| self.checksums.save([&self.header, header], facts)).transpose()
+    }
+
+    /// The second half.
+    pub(super) fn save_header(&mut self) -> io::Result<Arc<dyn DiskFile>> {
         if let Some(header) = &self.new_header {
-            // An incomplete table must not outlive a crash.
-            if !self.is_learning {
-                self.checksums.save([&self.header, header], facts)?;
-                self.checksums.sync().map_err(failed_flush)?;
-            }
             self.file.write_at(0, header)?;
             self.header = self.new_header.take().unwrap_or_default();
         }
-        self.file.sync_data().map_err(failed_flush)
+        Ok(self.file.clone())
     }
 }
 
