@@ -151,13 +151,15 @@ async fn serve(
         unread_forms::check(&request, format.is_json(), &bytes)?;
     }
     // Middleware can log the error that a response has.
-    match refusal.reason {
-        None => Err(Failure(refusal.error)),
-        Some(_) => Ok(HttpResponse::from_error(InternalError::from_response(
-            refusal.error.clone(),
-            refusal.into_response(),
-        ))),
-    }
+    let response = refusal.clone().into_response();
+    Ok(match refusal.reason {
+        None => {
+            let mut logged = HttpResponse::from_error(Failure(refusal.error));
+            *logged.headers_mut() = response.headers().clone();
+            logged
+        }
+        Some(_) => HttpResponse::from_error(InternalError::from_response(refusal.error, response)),
+    })
 }
 
 fn without_body(route: Route, handler: Handler) -> Route {

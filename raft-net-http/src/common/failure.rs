@@ -42,7 +42,7 @@ impl Failure {
 
 /// An error with the application's own reason, for which the released types have no field. This type is
 /// public only for `raft-service`.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "the type is no part of the stable API")]
 pub struct Refusal {
     pub error: ApiError,
