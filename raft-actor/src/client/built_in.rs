@@ -25,7 +25,28 @@ impl<S: BatchStateMachine> Node<Sessions<S>> {
         E: Serialize + DeserializeOwned,
         F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
     {
-        self.deliver_named(name, BuiltIn::acknowledgement, send);
+        self.deliver_outbox_concurrently(name, 1, send);
+    }
+
+    /// Does the same as [`Node::deliver_outbox`], with up to `concurrency` calls of `send` at a time. The
+    /// events lose their order, so the receiver must remember each key, not only the highest number.
+    ///
+    /// The leader sends one page of at most 256 events or 256 KiB, and then the next. An event that fails or
+    /// hangs blocks the later pages. Each failure halves the concurrency, and each success raises it by one.
+    ///
+    /// # Panics
+    ///
+    /// `concurrency` is 0, or [`Node::deliver_outbox`] would panic.
+    pub fn deliver_outbox_concurrently<E, F>(
+        &self,
+        name: &'static str,
+        concurrency: usize,
+        send: impl Fn(FeedEvent<E>) -> F + Send + Sync + 'static,
+    ) where
+        E: Serialize + DeserializeOwned,
+        F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
+    {
+        self.deliver_named(name, BuiltIn::acknowledgement, concurrency, send);
     }
 
     /// Applies a command unless its key is known. This is public only for `raft-net-http`.

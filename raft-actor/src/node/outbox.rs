@@ -57,7 +57,7 @@ impl<S: BatchStateMachine> Node<S> {
     {
         let acknowledge =
             Box::new(move |node: &Node<S>, term, number| node.submit(term, acknowledgement(number)));
-        self.start_delivery(Delivery::new(name, None, Single { acknowledge }, send));
+        self.start_delivery(Delivery::new(name, None, Single { acknowledge }, 1, send));
     }
 
     /// Starts the delivery of a named outbox. `encode` returns the command that acknowledges a number.
@@ -65,6 +65,7 @@ impl<S: BatchStateMachine> Node<S> {
         &self,
         name: &'static str,
         encode: fn(&str, u64) -> Bytes,
+        concurrency: usize,
         send: impl Fn(FeedEvent<E>) -> F + Send + Sync + 'static,
     ) where
         E: Serialize + DeserializeOwned,
@@ -73,7 +74,7 @@ impl<S: BatchStateMachine> Node<S> {
         let acknowledge = Box::new(move |node: &Node<S>, term, number| {
             node.submit_encoded(term, 1, Ok(encode(name, number)))
         });
-        self.start_delivery(Delivery::new(name, Some(name), Single { acknowledge }, send));
+        self.start_delivery(Delivery::new(name, Some(name), Single { acknowledge }, concurrency, send));
     }
 
     fn start_delivery(&self, delivery: Delivery) {

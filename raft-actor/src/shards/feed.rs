@@ -99,7 +99,8 @@ impl<S: Sharded> ShardedNode<S> {
             let write = SessionCommand::WithoutSession(Input::new(acknowledgement(number)));
             application.submit(node, term, GroupCommand::Write(shard, write))
         });
-        start_delivery(&self.0, Delivery::new(name, None, ShardOutboxes { application, acknowledge }, send));
+        let outboxes = ShardOutboxes { application, acknowledge };
+        start_delivery(&self.0, Delivery::new(name, None, outboxes, 1, send));
     }
 
     /// Does the same as [`ShardedNode::deliver`] for a named outbox, like [`Node::deliver_outbox`].
@@ -115,7 +116,27 @@ impl<S: Sharded> ShardedNode<S> {
         E: Serialize + DeserializeOwned,
         F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
     {
-        start_delivery(&self.0, Delivery::new(name, Some(name), named(self.0.application, name), send));
+        self.deliver_outbox_concurrently(name, 1, send);
+    }
+
+    /// Does the same as [`Node::deliver_outbox_concurrently`] for each shard. Beyond one call of `send` each,
+    /// the shards of a node share `concurrency - 1` calls. Transfers between shards need their order, so use
+    /// [`ShardedNode::deliver_outbox`] for them.
+    ///
+    /// # Panics
+    ///
+    /// The same as [`Node::deliver_outbox_concurrently`].
+    pub fn deliver_outbox_concurrently<E, F>(
+        &self,
+        name: &'static str,
+        concurrency: usize,
+        send: impl Fn(FeedEvent<E>) -> F + Send + Sync + 'static,
+    ) where
+        E: Serialize + DeserializeOwned,
+        F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
+    {
+        let outboxes = named(self.0.application, name);
+        start_delivery(&self.0, Delivery::new(name, Some(name), outboxes, concurrency, send));
     }
 }
 

@@ -1,6 +1,10 @@
 //! Backups while shards send events to each other.
 
-use std::{future::pending, time::Duration};
+use std::{
+    future::pending,
+    sync::atomic::{AtomicUsize, Ordering},
+    time::Duration,
+};
 
 use futures_util::future::{join, select};
 use raft_actor::{
@@ -8,7 +12,7 @@ use raft_actor::{
     internal::KeyedRequest,
     message::Message,
     sessions::SessionOutput,
-    shards::{MapChange, ShardedBackup},
+    shards::{MapChange, ShardedBackup, shard_of},
 };
 use raft_actor_testkit::{Network, SimRuntime, seeds};
 use tokio::sync::Semaphore;
@@ -161,6 +165,44 @@ fn an_event_that_arrives_during_a_backup_stays_in_its_outbox() {
         assert_eq!(waiting().await, 2);
         finish(backup).await.unwrap();
         assert_eq!(waiting().await, 0);
+    });
+}
+
+#[test]
+fn shards_share_the_concurrency_and_a_backup_holds_all_of_it() {
+    static STARTED: AtomicUsize = AtomicUsize::new(0);
+    static ARRIVALS: Semaphore = Semaphore::const_new(0);
+    simulate(1, async |simulator| {
+        let slow = |node: &BankNode| {
+            node.deliver_outbox_concurrently("credits", 4, |_: FeedEvent<(String, u32)>| async {
+                STARTED.fetch_add(1, Ordering::Relaxed);
+                Ok(ARRIVALS.acquire().await.map(drop)?)
+            });
+        };
+        let (cluster, node) = start(&simulator, slow).await;
+        let started_and_waiting = async || {
+            cluster.sleep(3000).await;
+            let groups = cluster.groups(2).status().await;
+            let waiting = groups.values().flat_map(|it| it.outboxes.values()).map(|it| it.waiting);
+            (STARTED.load(Ordering::Relaxed), waiting.sum::<u64>())
+        };
+        let shard = |account: u8| shard_of(account.to_string().as_bytes(), SHARDS);
+        let other = (2..).find(|it| shard(*it) != shard(1)).unwrap();
+        let backup = half_done(&cluster, &node).await;
+        for account in [[1; 5], [other; 5]].concat() {
+            node.write(transfer(account, 2, 0)).await.unwrap().unwrap();
+        }
+        assert_eq!(started_and_waiting().await, (0, 11));
+        finish(backup).await.unwrap();
+        assert_eq!(started_and_waiting().await, (2 + 3, 11));
+
+        let mut backup = begin(&node).await;
+        backup.next_piece().await.unwrap();
+        select(Box::pin(backup.next_piece()), Box::pin(cluster.sleep(80))).await;
+        ARRIVALS.add_permits(11);
+        assert_eq!(started_and_waiting().await, (2 + 3, 11));
+        finish(backup).await.unwrap();
+        assert_eq!(started_and_waiting().await, (11, 0));
     });
 }
 

@@ -225,6 +225,24 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
         self.node.deliver_outbox(name, send);
     }
 
+    /// Delivers several events of a named outbox at a time, at least once and in any order. See
+    /// [`Node::deliver_outbox_concurrently`].
+    ///
+    /// # Panics
+    ///
+    /// `concurrency` is 0, or [`Service::deliver_outbox`] would panic.
+    pub fn deliver_outbox_concurrently<E, F>(
+        &self,
+        name: &'static str,
+        concurrency: usize,
+        send: impl Fn(FeedEvent<E>) -> F + Send + Sync + 'static,
+    ) where
+        E: Serialize + DeserializeOwned,
+        F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
+    {
+        self.node.deliver_outbox_concurrently(name, concurrency, send);
+    }
+
     /// Delivers each event of the state's [`Outbox`](crate::Outbox) from the leader, at least once and in
     /// order. Call this once on every node. See [`Node::deliver`].
     pub fn deliver<E, F>(

@@ -205,6 +205,24 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
         self.node.deliver_outbox(name, send);
     }
 
+    /// Delivers several events of a named outbox at a time, at least once and in any order. See
+    /// [`ShardedNode::deliver_outbox_concurrently`].
+    ///
+    /// # Panics
+    ///
+    /// `concurrency` is 0, or [`ShardedService::deliver_outbox`] would panic.
+    pub fn deliver_outbox_concurrently<E, F>(
+        &self,
+        name: &'static str,
+        concurrency: usize,
+        send: impl Fn(FeedEvent<E>) -> F + Send + Sync + 'static,
+    ) where
+        E: Serialize + DeserializeOwned,
+        F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
+    {
+        self.node.deliver_outbox_concurrently(name, concurrency, send);
+    }
+
     /// Delivers each event of each shard's [`Outbox`](crate::Outbox) at least once, in order within the
     /// shard. Call this once on every node. See [`ShardedNode::deliver`].
     pub fn deliver<E, F>(

@@ -1,8 +1,15 @@
 //! Delivers the events of the outboxes in a group, while this node leads it.
 
 use std::{
-    any::Any, collections::BTreeSet, error::Error, future::pending, iter::successors,
-    panic::AssertUnwindSafe, pin::pin, sync::Arc, time::Duration,
+    any::Any,
+    collections::{BTreeMap, BTreeSet},
+    error::Error,
+    future::pending,
+    iter::successors,
+    panic::AssertUnwindSafe,
+    pin::pin,
+    sync::Arc,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -27,7 +34,7 @@ const LOG_TARGET: &str = "raft_actor::node::outbox";
 
 const ATTEMPT_MAX: Duration = Duration::from_secs(60);
 
-/// How many events a process delivers at a time. Each belongs to another shard. Retries after a slow failure
+/// How many pages a process delivers at a time. Each belongs to another shard. Retries after a slow failure
 /// count separately, so that receivers that hang delay the other shards only once.
 const ATTEMPTS_MAX: usize = 64;
 
@@ -75,6 +82,10 @@ pub(crate) struct Delivery {
     send: Box<dyn Fn(FeedEvent<Bytes>) -> Result<Attempt, String> + Send + Sync>,
     attempts: Semaphore,
     retries: Semaphore,
+    /// How many attempts of one page can run at a time.
+    concurrency: usize,
+    /// Each running attempt of a page but one needs a permit, so shards don't multiply the concurrency.
+    extra_attempts: Semaphore,
 }
 
 impl Delivery {
@@ -82,12 +93,15 @@ impl Delivery {
         name: &'static str,
         outbox: Option<&'static str>,
         outboxes: impl Outboxes,
+        concurrency: usize,
         send: impl Fn(FeedEvent<E>) -> F + Send + Sync + 'static,
     ) -> Delivery
     where
         E: Serialize + DeserializeOwned,
         F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
     {
+        assert!(concurrency > 0, "the outbox `{name}` would deliver nothing; pass a concurrency above 0");
+        let concurrency = concurrency.min(Semaphore::MAX_PERMITS);
         let send = Box::new(move |event: FeedEvent<Bytes>| Ok(Box::pin(send(event.decode()?)) as Attempt));
         Delivery {
             name,
@@ -98,6 +112,8 @@ impl Delivery {
             send,
             attempts: Semaphore::new(ATTEMPTS_MAX),
             retries: Semaphore::new(ATTEMPTS_MAX),
+            concurrency,
+            extra_attempts: Semaphore::new(concurrency - 1),
         }
     }
 
@@ -167,7 +183,7 @@ impl Leader {
 
     /// Delivers until the outbox is empty, or its shard has left.
     async fn drain(&self, shard: Option<ShardId>) -> Option<ShardId> {
-        let mut progress = Progress::default();
+        let mut progress = Progress { window: self.delivery.concurrency, ..Progress::default() };
         loop {
             let before = self.delivery.skipped.get();
             let skipped = self.delivery.skipped.wait_for(|it| *it != before && it.0 == shard);
@@ -232,20 +248,8 @@ impl Leader {
             let confirmed = self.node.read_any(Consistency::Linearizable, |_| true).await;
             return confirmed.map_err(|error| format!("cannot read the outbox: {error}"));
         }
-        let (due, sent, mut result) = (runtime.now().after(ACKNOWLEDGE_EVERY), progress.sent, Ok(true));
-        for (number, value) in events.into_iter().filter(|(number, _)| *number > sent) {
-            let event = FeedEvent { shard, number, value, key_prefix };
-            let key = event.idempotency_key();
-            let record = self.acknowledge_at(due, shard, (progress.sent > after).then_some(progress.sent));
-            if let Either::Left((Err(reason), _)) = select(pin!(self.attempt(event)), pin!(record)).await {
-                result = Err(format!("{CANNOT_DELIVER}{key}: {reason}"));
-                break;
-            }
-            progress.sent = number;
-            if runtime.now() >= due {
-                break;
-            }
-        }
+        let events = events.into_iter().map(|(number, value)| FeedEvent { shard, number, value, key_prefix });
+        let result = self.send_page(shard, after, events.collect(), progress).await;
         if progress.sent > after {
             let written = self.acknowledge(shard, progress.sent);
             written.await.map_err(|error| format!("cannot write the acknowledgement: {error}"))?;
@@ -253,7 +257,54 @@ impl Leader {
         }
         match is_ignored {
             true => Err("`apply` does not call `Outbox::acknowledge` for the acknowledgement".to_owned()),
-            false => result,
+            false => result.map(|()| true),
+        }
+    }
+
+    /// Starts attempts in order, until one fails or an acknowledgement is due, and waits for all of them.
+    /// Returns the failure of the oldest event, which is the one that an operator can skip.
+    async fn send_page(
+        &self,
+        shard: Option<ShardId>,
+        after: u64,
+        mut events: Vec<FeedEvent<Bytes>>,
+        progress: &mut Progress,
+    ) -> Result<(), String> {
+        let (runtime, delivery) = (&self.node.0.runtime, &self.delivery);
+        events.retain(|it| it.number > progress.sent);
+        let mut numbers = Vec::from_iter(events.iter().map(|it| it.number)).into_iter().peekable();
+        progress.ahead.retain(|number| *number > after);
+        events.retain(|it| !progress.ahead.contains(&it.number));
+        let (mut events, mut running) = (events.into_iter(), FuturesUnordered::new());
+        let (mut permits, mut failures) = (Vec::new(), BTreeMap::new());
+        let end = runtime.now().after(ACKNOWLEDGE_EVERY);
+        let mut due = end;
+        loop {
+            while let Some(number) = numbers.next_if(|it| progress.ahead.remove(it)) {
+                progress.sent = number;
+            }
+            while failures.is_empty() && runtime.now() < end && running.len() < progress.window {
+                if running.len() > permits.len() {
+                    let Ok(permit) = delivery.extra_attempts.try_acquire() else { break };
+                    permits.push(permit);
+                }
+                let Some(event) = events.next() else { break };
+                let (number, key) = (event.number, event.idempotency_key());
+                running.push(self.attempt(event).map(move |result| (number, key, result)));
+            }
+            permits.truncate(running.len().saturating_sub(1));
+            let sent = (progress.sent > after).then_some(progress.sent);
+            match select(running.next(), pin!(self.acknowledge_at(&mut due, shard, sent))).await {
+                Either::Left((Some((number, _, Ok(()))), _)) => {
+                    progress.ahead.insert(number);
+                    progress.window = (progress.window + 1).min(delivery.concurrency);
+                }
+                Either::Left((Some((number, key, Err(reason))), _)) => {
+                    failures.insert(number, format!("{CANNOT_DELIVER}{key}: {reason}"));
+                    progress.window = progress.window.div_ceil(2);
+                }
+                _ => return failures.into_values().next().map_or(Ok(()), Err),
+            }
         }
     }
 
@@ -264,9 +315,10 @@ impl Leader {
 
     /// Records the progress while an attempt hangs, so that its event is the one that operators see first.
     /// Never returns.
-    async fn acknowledge_at(&self, due: Time, shard: Option<ShardId>, sent: Option<u64>) {
+    async fn acknowledge_at(&self, due: &mut Time, shard: Option<ShardId>, sent: Option<u64>) {
         if let Some(number) = sent {
             sleep(&self.node.0.runtime, due.since(self.node.0.runtime.now())).await;
+            *due = self.node.0.runtime.now().after(ACKNOWLEDGE_EVERY);
             // The end of the page repeats this.
             let _ = self.acknowledge(shard, number).await;
         }
@@ -299,4 +351,9 @@ fn with_causes(error: &(dyn Error + 'static)) -> String {
 struct Progress {
     sent: u64,
     acknowledged: u64,
+    /// The events that have arrived before an older one, so that no retry repeats them. At most a page.
+    ahead: BTreeSet<u64>,
+    /// How many attempts may run now. A failure halves it, and a success adds one, so a receiver that is down
+    /// gets one request per retry.
+    window: usize,
 }
