@@ -35,6 +35,7 @@ fn keys_and_outboxes_hold_with_shards_in_the_store_and_in_memory() {
     for seed in [0, 1, 3, 21] {
         coverage.add(&run(FIRST_SEED_WITH_KEYS + seed).unwrap_or_else(|it| panic!("{it}")).0.coverage);
     }
-    let least = [("retries that got the first output", 10), ("events delivered", 100)];
+    let least =
+        [("retries that got the first output", 10), ("events delivered", 100), ("events overtaken", 1)];
     assert_eq!(coverage.below(&least), Vec::<String>::new());
 }

@@ -1,13 +1,20 @@
 //! The receivers of two outboxes. One of them is often down.
 
-use std::{cell::RefCell, collections::BTreeMap, future::Ready};
+use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 
 use super::{cluster::Cluster, server::Start};
-use raft_actor::{FeedEvent, StateMachineError};
+use crate::Chance;
+use raft_actor::{
+    FeedEvent, StateMachineError,
+    runtime::{BoxFuture, sleep},
+};
 
-const DELIVERS: &str = "An outbox delivers each event, in order and under one key";
+const DELIVERS: &str = "An outbox delivers each event, under one key, and in order unless it is concurrent";
 
 const EVENTS: &str = "events delivered";
+const OVERTAKEN: &str = "events overtaken";
+
+const LATE: &str = "has arrived after a later one";
 
 pub(super) const OUTBOXES: [&str; 2] = ["steady", "flaky"];
 
@@ -32,26 +39,43 @@ pub fn has_events(padding: &[u8]) -> bool {
 }
 
 pub(super) type Receiver =
-    Box<dyn Fn(FeedEvent<Event>) -> Ready<Result<(), StateMachineError>> + Send + Sync>;
+    Box<dyn Fn(FeedEvent<Event>) -> BoxFuture<'static, Result<(), StateMachineError>> + Send + Sync>;
 
 impl Start {
-    /// Returns none for the single node that prepares a backup, so that the backup has waiting events.
-    pub(super) fn receivers(&self) -> Vec<(&'static str, Receiver)> {
-        let receiver = |outbox: &'static str| -> Receiver {
-            let (clock, monitor) = (self.engine.runtime.clone(), self.engine.monitor.clone());
-            Box::new(move |event| {
-                if outbox == "flaky" && clock.now().since(Default::default()).as_secs() % 60 < 12 {
-                    return std::future::ready(Err("the receiver is down".into()));
-                }
-                monitor.note(EVENTS);
-                if let Some(problem) = receive(outbox, event.value, &event.idempotency_key()) {
-                    monitor.fail(DELIVERS, format!("in `{outbox}`, the event {:?} {problem}", event.value));
-                }
-                std::future::ready(Ok(()))
-            })
+    /// Returns each outbox with its concurrency. Returns none for the single node that prepares a backup, so
+    /// that the backup has waiting events.
+    pub(super) fn receivers(&self) -> Vec<(&'static str, usize, Receiver)> {
+        let receiver = |outbox: &'static str| {
+            let concurrency = [1, 1, 3, 32][Chance::stream(self.recipe.seed, outbox, 0).below(4) as usize];
+            let engine = (self.engine.runtime.clone(), self.engine.monitor.clone());
+            let send: Receiver = Box::new(move |event| {
+                let (clock, monitor) = engine.clone();
+                Box::pin(async move {
+                    if concurrency > 1 {
+                        sleep(&clock, Duration::from_millis(clock.random() % 20)).await;
+                        if outbox == "flaky" && clock.random().is_multiple_of(20) {
+                            return Err("the receiver is busy".into());
+                        }
+                    }
+                    if outbox == "flaky" && clock.now().since(Default::default()).as_secs() % 60 < 12 {
+                        return Err("the receiver is down".into());
+                    }
+                    monitor.note(EVENTS);
+                    match receive(outbox, event.value, &event.idempotency_key()) {
+                        Some(LATE) if concurrency > 1 => monitor.note(OVERTAKEN),
+                        Some(problem) => {
+                            let text = format!("in `{outbox}`, the event {:?} {problem}", event.value);
+                            monitor.fail(DELIVERS, text);
+                        }
+                        None => {}
+                    }
+                    Ok(())
+                })
+            });
+            (outbox, concurrency, send)
         };
         let delivers = self.recipe.has_keys() && self.recipe.setup.nodes > 1;
-        OUTBOXES.into_iter().filter(|_| delivers).map(|outbox| (outbox, receiver(outbox))).collect()
+        OUTBOXES.into_iter().filter(|_| delivers).map(receiver).collect()
     }
 }
 
@@ -63,7 +87,7 @@ fn receive(outbox: &'static str, event @ (counter, _): Event, key: &str) -> Opti
         match received.insert((outbox, event), key.to_owned()) {
             Some(earlier) => (earlier != key).then_some("is repeated with another key"),
             None if is_taken => Some("has the key of another event"),
-            None => is_late.then_some("has arrived after a later one"),
+            None => is_late.then_some(LATE),
         }
     })
 }

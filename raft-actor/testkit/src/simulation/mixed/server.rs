@@ -103,7 +103,9 @@ impl Start {
         answer: fn(&M, Query) -> i64,
     ) -> Result<Started, StartError> {
         let node = self.plain(Node::builder(id, Sessions::new(state)))?.start().await?;
-        self.receivers().into_iter().for_each(|(outbox, send)| node.deliver_outbox(outbox, send));
+        for (outbox, concurrency, send) in self.receivers() {
+            node.deliver_outbox_concurrently(outbox, concurrency, send);
+        }
         Ok((node.inbox(), (&node).into(), Application::Stored(Arc::new(WithKeys(node, answer)))))
     }
 
@@ -129,7 +131,9 @@ impl Start {
         }
         let (inbox, main, application) = if has_shards {
             let (groups, node) = self.sharded().await?;
-            self.receivers().into_iter().for_each(|(outbox, send)| node.deliver_outbox(outbox, send));
+            for (outbox, concurrency, send) in self.receivers() {
+                node.deliver_outbox_concurrently(outbox, concurrency, send);
+            }
             (groups.inbox(), groups.nodes()[&MAP_GROUP].clone(), Application::Sharded(groups, node))
         } else if self.recipe.is_witness(id) {
             let node = self.plain(Node::witness(id))?.start().await?;
