@@ -21,8 +21,11 @@ use serde::{Deserialize, Serialize};
 /// How many holds one call of `fire` ends. Commands wait for it.
 const EXPIRIES_MAX: usize = 1000;
 
+/// Two minutes of 500 sales per second. Snapshots contain this number, and as many of the latest events.
+const EVENTS_MAX: usize = 60_000;
+
 /// A snapshot is this struct, serialized.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 pub(crate) struct State {
     seats: BTreeMap<String, Reservation>,
     /// The end and the seat of each hold that has no ticket yet.
@@ -30,6 +33,18 @@ pub(crate) struct State {
     tickets: u64,
     last_ticket: u64,
     events: Outbox<Event>,
+}
+
+impl Default for State {
+    fn default() -> State {
+        State {
+            seats: BTreeMap::new(),
+            deadlines: BTreeSet::new(),
+            tickets: 0,
+            last_ticket: 0,
+            events: Outbox::new(EVENTS_MAX),
+        }
+    }
 }
 
 #[derive(Serialize, Deserialize)]
