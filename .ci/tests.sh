@@ -1,7 +1,7 @@
 # The steps that run tests. Together, `quick_tests` and `slow_tests` run all but those of four release steps.
 
 # What the README's command omits.
-slow_targets=(--test slow --test docs --bin template)
+slow_targets=(--test slow --test docs --bin template --bin booking)
 older_upgrades='test(long::upgrade::older_releases::)'
 shrinking='test(long::simulate::)'
 other_languages='test(other_languages::)'

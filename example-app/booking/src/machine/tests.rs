@@ -1,0 +1,77 @@
+//! Tests the rules on a store without a node.
+
+use raft_service::{ClusterTime, StateMachine, store::Standalone};
+
+use super::{
+    BOOKINGS, Command, EXPIRIES_MAX, NewBooking, Refusal, Rooms, Span, WEBHOOK, busy,
+    simulation::check_invariant,
+};
+
+/// Holds the room `a` for ten seconds.
+fn hold(customer: &str, from: u64, to: u64) -> Command {
+    let wanted = NewBooking { room: "a".into(), from, to, hold_seconds: 10 };
+    Command::Hold { customer: customer.into(), wanted }
+}
+
+fn pay(customer: &str, id: u64) -> Command {
+    Command::Pay { customer: customer.into(), id }
+}
+
+fn cancel(customer: &str, id: u64) -> Command {
+    Command::Cancel { customer: customer.into(), id }
+}
+
+/// Returns the id of the booking.
+fn apply(store: &mut Standalone<Rooms>, seconds: u64, command: Command) -> Result<u64, Refusal> {
+    store.apply_at(ClusterTime(seconds * 1000), command).unwrap().map(|booking| booking.id)
+}
+
+#[test]
+fn bookings_may_touch_but_not_overlap() {
+    let mut store = Standalone::new();
+    assert_eq!(apply(&mut store, 0, hold("ada", 10, 20)), Ok(1));
+    for (from, to) in [(10, 20), (5, 11), (19, 25), (12, 13), (0, 30)] {
+        assert_eq!(apply(&mut store, 0, hold("bob", from, to)), Err(Refusal::Taken), "{from} to {to}");
+    }
+    assert_eq!(apply(&mut store, 0, hold("bob", 5, 10)), Ok(2));
+    assert_eq!(apply(&mut store, 0, hold("bob", 20, 25)), Ok(3));
+    let spans = busy(&store.view(), "a", Span { from: 10, to: 21 }, 9).unwrap();
+    assert_eq!(spans, [Span { from: 10, to: 20 }, Span { from: 20, to: 25 }]);
+}
+
+#[test]
+fn only_its_customer_pays_or_cancels_a_booking() {
+    let mut store = Standalone::new();
+    assert_eq!(apply(&mut store, 0, hold("ada", 0, 1)), Ok(1));
+    assert_eq!(apply(&mut store, 0, pay("bob", 1)), Err(Refusal::NotFound));
+    assert_eq!(apply(&mut store, 0, cancel("bob", 1)), Err(Refusal::NotFound));
+    let room = store.view().room(WEBHOOK).unwrap();
+    for seconds in [0, 60] {
+        assert_eq!(apply(&mut store, seconds, pay("ada", 1)), Ok(1));
+        assert_eq!(store.view().room(WEBHOOK).unwrap(), room - 1, "a booking has one confirmation");
+    }
+    assert_eq!(apply(&mut store, 60, cancel("ada", 1)), Ok(1));
+    assert_eq!(apply(&mut store, 60, hold("bob", 0, 1)), Ok(2));
+    check_invariant(&store.view()).unwrap();
+}
+
+#[test]
+fn an_expired_hold_cannot_be_paid_during_a_backlog() {
+    let (mut store, last) = (Standalone::new(), EXPIRIES_MAX as u64 + 1);
+    for id in 1..=last {
+        assert_eq!(apply(&mut store, 0, hold("ada", id, id + 1)), Ok(id));
+    }
+    assert_eq!(apply(&mut store, 10, pay("ada", last)), Err(Refusal::NotFound));
+    assert_eq!(store.view().range(BOOKINGS, ..).unwrap().count(), 1, "it waits for the next `fire`");
+    assert_eq!(apply(&mut store, 10, hold("bob", last, last + 1)), Ok(last + 1));
+    check_invariant(&store.view()).unwrap();
+}
+
+#[test]
+fn a_restore_reuses_no_id() {
+    let mut store = Standalone::new();
+    for (floor, id) in [(5000, 5001), (9, 5002)] {
+        store.raise_counters(floor);
+        assert_eq!(apply(&mut store, 0, hold("ada", id, id + 1)), Ok(id));
+    }
+}

@@ -1,0 +1,124 @@
+//! Tests the API on real processes.
+
+use std::{io::Write, net::TcpStream, process::Command, time::Duration};
+
+use raft_harness::{
+    Processes,
+    http::{read_until, send},
+    wait_for, wait_until,
+};
+use serde_json::{Value, json};
+
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+fn start(count: usize) -> Processes {
+    let mut nodes = Processes::new(count);
+    for node in nodes.nodes() {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_booking"));
+        command.args(["--api-users=ada=ada-token,bob=bob-token", "--webhook=stderr", "--deployment=test"]);
+        command.args(nodes.node_flags(node, count));
+        nodes.spawn(node, command).unwrap();
+    }
+    for address in nodes.addresses() {
+        wait_until(TIMEOUT, "an open port", || TcpStream::connect(&address).is_ok());
+    }
+    wait_until(TIMEOUT, "a cluster", || call(&nodes.address(1), "POST /raft/v1/init", "", "{}").0 == 200);
+    nodes
+}
+
+/// Returns the status and the body. Like a client, it retries while the cluster is unavailable.
+fn call(address: &str, request: &str, headers: &str, body: &str) -> (u16, Value) {
+    let headers = format!("host: localhost\r\ncontent-type: application/json\r\n{headers}");
+    wait_for(TIMEOUT, request, || {
+        let response = send(address, request, &headers, body);
+        let (status, body) = (response[9..12].parse().unwrap(), response.split_once("\r\n\r\n").unwrap().1);
+        (!matches!(status, 503 | 504)).then(|| (status, serde_json::from_str(body).unwrap_or(json!(body))))
+    })
+}
+
+fn headers(user: &str, key: &str) -> String {
+    format!("authorization: Bearer {user}-token\r\nidempotency-key: {key}\r\n")
+}
+
+fn read(address: &str, user: &str, path: &str) -> (u16, Value) {
+    call(address, &format!("GET {path}"), &format!("authorization: Bearer {user}-token\r\n"), "")
+}
+
+fn wanted(room: &str, from: u64, to: u64) -> String {
+    json!({"room": room, "from": from, "to": to, "hold_seconds": 3600}).to_string()
+}
+
+fn book(address: &str, user: &str, key: &str, from: u64) -> (u16, Value) {
+    call(address, "POST /bookings", &headers(user, key), &wanted("a", from, from + 10))
+}
+
+#[test]
+fn a_booking_and_its_key_survive_the_loss_of_the_leader() {
+    let mut nodes = start(3);
+    let first = json!({"id": 1, "customer": "ada", "room": "a", "from": 0, "to": 10, "paid": false});
+    for address in nodes.addresses() {
+        assert_eq!(book(&address, "ada", "first", 0), (201, first.clone()));
+    }
+
+    let cluster = || call(&nodes.address(1), "GET /raft/v1/cluster", "", "").1;
+    let leader = wait_for(TIMEOUT, "a leader", || cluster()["leader"].as_u64()) as usize;
+    nodes.kill(leader);
+    let survivor = &nodes.address(leader % 3 + 1);
+    assert_eq!(book(survivor, "ada", "first", 0), (201, first.clone()));
+    assert_eq!(book(survivor, "ada", "first", 50).0, 422);
+    assert_eq!(book(survivor, "bob", "first", 5).0, 409);
+    assert_eq!(book(survivor, "ada", "second", 10).0, 201);
+
+    let (status, paid) = call(survivor, "POST /bookings/2/payment", &headers("ada", "third"), "");
+    assert_eq!((status, &paid["paid"]), (200, &json!(true)));
+    wait_until(TIMEOUT, "the confirmation", || nodes.logs().contains(r#"{"type":"confirmed","id":2,"#));
+    assert_eq!(read(survivor, "ada", "/me/bookings?limit=1").1, json!({"items": [first], "next": 1}));
+    assert_eq!(read(survivor, "ada", "/me/bookings?after=1").1, json!({"items": [paid], "next": null}));
+    assert_eq!(read(survivor, "bob", "/me/bookings").1, json!({"items": [], "next": null}));
+}
+
+#[test]
+fn everyone_can_follow_a_room_from_its_availability() {
+    let nodes = start(1);
+    let address = &nodes.address(1);
+    assert_eq!(book(address, "ada", "1", 0).0, 201);
+    let (_, seen) = call(address, "GET /rooms/a/availability?from=5&to=99", "", "");
+    assert_eq!(seen["busy"], json!([{"from": 0, "to": 10}]));
+    assert_eq!(call(address, "POST /bookings", &headers("ada", "2"), &wanted("b", 0, 1)).0, 201);
+    assert_eq!(call(address, "DELETE /bookings/1", &headers("bob", "3"), "").0, 404);
+    assert_eq!(call(address, "DELETE /bookings/1", &headers("ada", "3"), "").0, 204);
+
+    let (mut stream, after) = (TcpStream::connect(address).unwrap(), seen["position"].as_str().unwrap());
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    write!(stream, "GET /rooms/a/events?after={after} HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
+    let events = read_until(&mut stream, r#"{"room":"a","from":0,"to":10,"busy":false}"#);
+    assert!(!events.contains(r#""busy":true"#), "{events}");
+}
+
+#[test]
+fn a_request_needs_a_login_a_key_and_valid_input() {
+    let nodes = start(1);
+    let (address, valid) = (&nodes.address(1), wanted("a", 0, 1));
+    for request in ["POST /bookings", "POST /bookings/1/payment", "DELETE /bookings/1", "GET /me/bookings"] {
+        assert_eq!(call(address, request, &headers("eve", "1"), "").0, 401, "{request}");
+    }
+    assert_eq!(call(address, "POST /bookings", "authorization: Bearer ada-token\r\n", &valid).0, 400);
+    for body in [
+        wanted("", 0, 1),
+        wanted("a/b", 0, 1),
+        wanted(&"a".repeat(33), 0, 1),
+        wanted("a", 1, 1),
+        valid.replace("3600", "0"),
+        valid.replace("3600", "3601"),
+        valid.replace('{', r#"{"customer":"bob","#),
+    ] {
+        assert_eq!(call(address, "POST /bookings", &headers("ada", "1"), &body).0, 400, "{body}");
+    }
+    for path in ["/me/bookings?limit=0", "/me/bookings?limit=101", "/rooms/a/availability?from=1&to=1"] {
+        assert_eq!(read(address, "ada", path).0, 400, "{path}");
+    }
+    let last = format!("/me/bookings?after={}", u64::MAX);
+    for path in ["/me/bookings", &last] {
+        assert_eq!(read(address, "ada", path), (200, json!({"items": [], "next": null})));
+    }
+}
