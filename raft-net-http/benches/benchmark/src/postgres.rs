@@ -57,6 +57,10 @@ impl Postgres {
         format!("postgresql://benchmark@{}/postgres", self.0.address(node))
     }
 
+    pub fn primary_url(&self) -> String {
+        self.url(1)
+    }
+
     fn serve(&mut self, node: usize) -> Result {
         let (address, mut server) = (self.0.address(node), self.tool("postgres")?);
         let (host, port) = address.split_once(':').ok_or("the address has no port")?;
@@ -87,6 +91,11 @@ impl Postgres {
             sessions.push(Session { put: client.prepare(put).await?, get, client });
         }
         Ok(sessions)
+    }
+
+    /// Updates the statistics of the planner. Autovacuum does this at most once per minute.
+    pub async fn analyze(&self) -> Result {
+        Ok(self.connect().await?.batch_execute("ANALYZE").await?)
     }
 
     /// Fails unless both standbys have taken part in the commits.

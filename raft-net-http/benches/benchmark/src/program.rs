@@ -9,6 +9,14 @@ use crate::Result;
 /// Gives etcd the default timeouts of raft-actor, which are shorter than its own.
 pub const ETCD_TIMEOUTS: &str = "--heartbeat-interval 50 --election-timeout 300";
 
+/// The number of users of the booking services.
+pub const CUSTOMERS: u32 = 1000;
+
+/// Returns the setting `api_users`, in which the user `uN` has the token `tN`.
+pub fn customer_tokens() -> String {
+    Vec::from_iter((1..=CUSTOMERS).map(|number| format!("u{number}=t{number}"))).join(",")
+}
+
 #[derive(Clone, PartialEq)]
 pub enum Program {
     Plain,
@@ -24,6 +32,7 @@ pub enum Program {
         executable: PathBuf,
         groups: u32,
     },
+    Booking(PathBuf),
     Etcd,
 }
 
@@ -40,6 +49,7 @@ impl Program {
             }
             Program::Baseline(executable)
             | Program::Example(executable)
+            | Program::Booking(executable)
             | Program::ShardedExample { executable, .. } => Ok(executable.clone()),
             Program::Etcd => Ok("etcd".into()),
         }
@@ -58,6 +68,14 @@ impl Program {
             Program::ShardedExample { groups, .. } => {
                 command.args(["serve-sharded", "--log", "warn", "--groups", &groups.to_string()])
             }
+            Program::Booking(_) => command.args([
+                "--webhook",
+                "stderr",
+                "--deployment",
+                "benchmark",
+                "--api-users",
+                &customer_tokens(),
+            ]),
             Program::Etcd => command.args(["--log-level", "error"]),
         };
     }
@@ -72,6 +90,7 @@ impl fmt::Display for Program {
             Program::Sharded { groups } => write!(formatter, "groups: {groups}"),
             Program::Baseline(executable) => write!(formatter, "{}", executable.display()),
             Program::Example(_) | Program::ShardedExample { .. } => write!(formatter, "example"),
+            Program::Booking(_) => write!(formatter, "booking"),
             Program::Etcd => write!(formatter, "etcd"),
         }
     }

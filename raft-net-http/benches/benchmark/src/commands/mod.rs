@@ -1,6 +1,7 @@
 //! The subcommands. Each of them prints one table.
 
 mod backup;
+mod bookings;
 mod copies;
 mod counts;
 mod delay;
@@ -36,6 +37,8 @@ pub enum Command {
     Json(json::Json),
     /// JSON writes with an idempotency key, compared with none, and the memory of a key. Needs wrk
     Keys(keys::Keys),
+    /// The booking example, compared with the same service on PostgreSQL. Needs wrk
+    Bookings(bookings::Bookings),
     /// Writes with TLS, compared with none
     Tls(throughput::Tls),
     /// Writes with the log archive, compared with none, and its bytes per write
@@ -77,6 +80,7 @@ impl Command {
             Command::Copies(command) => command.run(rounds),
             Command::Json(command) => command.run(rounds),
             Command::Keys(command) => command.run(rounds),
+            Command::Bookings(command) => command.run(rounds),
             Command::Tls(command) => command.run(rounds),
             Command::Archive(command) => command.run(rounds),
             Command::Groups(command) => command.run(rounds),
