@@ -23,6 +23,8 @@ async fn main() -> ExitCode {
     let builder = store::builder::<Rooms>().defaults(Defaults::V2).default_setting("http_workers", "auto");
     let (builder, (login, webhook)) = builder.read_settings(&own, |it| (login::read(it), Webhook::read(it)));
     let raft = builder.start_or_exit().await;
-    raft.deliver_outbox("webhook", move |event| webhook.clone().send(event));
+    raft.deliver_outbox_concurrently("webhook", Webhook::CONCURRENCY, move |event| {
+        webhook.clone().send(event)
+    });
     routes::serve(raft, login).await
 }

@@ -198,8 +198,8 @@ async fn damage_fails_no_command_and_a_restart_rebuilds_the_database_from_a_whol
     let raft = super::start::<Shop>(settings).await.unwrap();
     raft.write(add(&name(50))).await.unwrap();
     fill(&raft, 10_000).await;
-    // A backup flushes the database, but keeps the log.
-    drop(raft.node().backup(Consistency::Local).await.unwrap());
+    // A digest flushes the database, but keeps the log.
+    raft.node().digest(ClusterTime(0)).await.unwrap();
     raft.read(|tables| (60..ROWS).for_each(|row| _ = count(tables, &name(row)))).await.unwrap();
     flip_text(&data.path().join(DATABASE), &format!("items\0\0{}", name(50)));
     // The command ignores the error of its row, and would count from 0.
