@@ -59,7 +59,7 @@ impl QueueReader {
     ) -> Result<QueueReader, StoreError> {
         let (name, schema, database) = (queue.identity().0, view.schema, database.clone());
         let read: ReadEvents = Box::new(move |first, visit| {
-            let view = View::frozen(&database, schema)?;
+            let view = View::current(&database, schema);
             for event in view.events(name, first)? {
                 let (number, value) = event?;
                 if !visit(number, queue.transcode(&value)?) {
