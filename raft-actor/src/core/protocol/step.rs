@@ -182,6 +182,7 @@ impl Protocol {
         let transfer = self.leadership().and_then(|leadership| leadership.transfer.as_ref());
         let others = [
             transfer.map(|transfer| transfer.deadline),
+            self.leadership().and_then(|it| it.peers.values().filter_map(|peer| peer.commit_due).min()),
             self.reads_deadline(),
             self.removal_deadline(),
             self.time_entry_due(),

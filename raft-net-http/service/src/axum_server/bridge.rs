@@ -1,14 +1,13 @@
 //! Passes a request of actix-web to an axum router. The two use different versions of the crate `http`.
 
-use std::{panic::resume_unwind, pin::Pin};
+use std::panic::resume_unwind;
 
 use actix_web::{
     HttpMessage, HttpRequest, HttpResponse,
     body::{self, BodyStream, SizedStream},
     dev::Payload,
     http::{Method, StatusCode, Version},
-    rt,
-    web::{self, Bytes},
+    rt, web,
 };
 use axum::{
     Router,
@@ -20,7 +19,6 @@ use axum::{
         response::Parts,
     },
 };
-use futures_util::{FutureExt, StreamExt, future::Either};
 use raft_actor::internal::FeedHistory;
 use raft_actor_client::error::ErrorKind;
 use raft_net_http::internal::{BodyHash, LoggedIn, UniformJson, Upload};
@@ -34,7 +32,7 @@ use crate::error::Error;
 struct Response {
     head: Parts,
     length: Option<u64>,
-    body: Either<Bytes, Reader>,
+    body: Reader,
 }
 
 /// Runs the router on `runtime`. If the client disconnects, actix-web drops this future, which drops the
@@ -72,15 +70,8 @@ async fn respond(mut router: Router, request: Request, mut reply: oneshot::Sende
     let declared: Option<u64> =
         head.headers.get(CONTENT_LENGTH).and_then(|it| it.to_str().ok()?.parse().ok());
     let length: Option<u64> = declared.or(body.size_hint().exact());
-    let exact: Option<u64> = body.size_hint().exact().filter(|it| Some(*it) == length);
-    let mut chunks = body.into_data_stream().peekable();
-    // Most bodies are one chunk, which needs no pipe and no second wake-up.
-    let is_whole = |chunk: &Result<Bytes, _>| chunk.as_ref().is_ok_and(|it| Some(it.len() as u64) == exact);
-    if let Some(Some(Ok(whole))) = Pin::new(&mut chunks).next_if(is_whole).now_or_never() {
-        return drop(reply.send(Response { head, length, body: Either::Left(whole) }));
-    }
-    let (writer, body) = pipe(chunks);
-    if reply.send(Response { head, length, body: Either::Right(body) }).is_ok() {
+    let (writer, body) = pipe(body.into_data_stream());
+    if reply.send(Response { head, length, body }).is_ok() {
         writer.await;
     }
 }
@@ -137,11 +128,10 @@ fn convert_response(Response { mut head, length, body }: Response, is_head: bool
     for (name, value) in &head.headers {
         builder.append_header((name.as_str(), value.as_bytes()));
     }
-    match (body, length) {
+    match length {
         // axum has removed the body, so the length of a stream is unknown.
         _ if is_head && !head.headers.contains_key(CONTENT_LENGTH) => builder.body(body::None::new()),
-        (Either::Left(whole), _) => builder.body(whole),
-        (Either::Right(body), Some(length)) => builder.body(SizedStream::new(length, body.into_stream())),
-        (Either::Right(body), None) => builder.body(BodyStream::new(body.into_stream())),
+        Some(length) => builder.body(SizedStream::new(length, body.into_stream())),
+        None => builder.body(BodyStream::new(body.into_stream())),
     }
 }

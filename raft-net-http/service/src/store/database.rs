@@ -268,7 +268,7 @@ impl Database {
         })
     }
 
-    /// Commits all batches, and queues the writes and the fsync. Does nothing while the disk is full.
+    /// Commits all batches, and queues the fsync. Does nothing while the disk is full.
     pub(super) fn begin_flush(&self) -> Result<(), StoreError> {
         let (mut slot, file) = (self.lock(), self.file()?);
         self.access(&mut slot, |open| {
@@ -278,7 +278,6 @@ impl Database {
                 write.set_durability(Durability::Immediate)?;
                 // After a crash, redb would otherwise read the whole file before it opens it.
                 write.set_quick_repair(true);
-                file.queue_writes();
                 write.commit()?;
                 open.has_changes = false;
             }

@@ -30,8 +30,8 @@ use super::{
     health::Health,
 };
 
-/// Commands wait for a disk that is further behind than this. A flush alone can queue half of the cache.
-const BACKLOG_PAGES_MAX: usize = (128 << 20) / PAGE_BYTES;
+/// Commands wait for a disk that is further behind than this.
+const BACKLOG_PAGES_MAX: usize = (64 << 20) / PAGE_BYTES;
 
 #[derive(Debug)]
 pub(super) struct StoreFile {
@@ -86,11 +86,6 @@ impl StoreFile {
     /// From now on, redb's fsyncs only join the backlog. So a commit is durable after [`StoreFile::drain`].
     pub(super) fn queue_syncs(&self) {
         self.queues_syncs.store(true, Ordering::Relaxed);
-    }
-
-    /// Lets all changes join the backlog, until it is drained.
-    pub(super) fn queue_writes(&self) {
-        self.exclusive().backlog.begin();
     }
 
     pub(super) fn has_queued_sync(&self) -> bool {

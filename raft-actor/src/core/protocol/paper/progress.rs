@@ -28,6 +28,9 @@ const CATCH_UP_ANSWER: Duration = Duration::from_millis(20);
 /// While a peer catches up, the size limit of its messages is `append_bytes_max` divided by this number.
 const CATCH_UP_SHARE: u64 = 4;
 
+/// How long a commit index can wait for the next entries. A nearby client writes again within this time.
+const COMMIT_DELAY: Duration = Duration::from_millis(1);
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct Progress {
     match_index: LogIndex,
@@ -42,6 +45,8 @@ pub(super) struct Progress {
     answered_in: Option<Duration>,
     /// The highest commit index that the peer can know from the messages sent to it.
     sent_commit: LogIndex,
+    /// When the peer gets a message only for a higher one.
+    pub(super) commit_due: Option<Time>,
     /// The latest read index of the peer, unless the heartbeat of its round has carried that commit index.
     pub(super) read_index: LogIndex,
     /// The latest heartbeat round that was sent, and the latest that was answered (thesis §6.4).
@@ -196,12 +201,26 @@ impl Progress {
             && count < config.append_entries_max
     }
 
-    /// Returns whether the peer has all entries up to `index`, but does not know that they are committed.
-    /// Entries that a read on the peer waits for count as soon as they are sent and `cleared`.
-    pub(super) fn lacks_commit(&self, index: LogIndex, cleared: LogIndex) -> bool {
+    /// Returns whether the peer needs a message because it has all entries up to `index`, but does not know
+    /// that they are committed. Entries that a read on the peer waits for count as soon as they are sent and
+    /// `cleared`. If no client waits on the peer, a leader that applies first lets a moment pass.
+    pub(super) fn needs_commit(
+        &mut self,
+        index: LogIndex,
+        cleared: LogIndex,
+        now: Time,
+        config: &Config,
+    ) -> bool {
         let read_index = self.read_index.min(cleared);
         let delays_read = self.sent_commit < read_index && read_index < self.next_index;
-        self.is_replicating() && (delays_read || (self.match_index >= index && self.sent_commit < index))
+        let lacks_commit =
+            self.is_replicating() && (delays_read || (self.match_index >= index && self.sent_commit < index));
+        let has_clients =
+            || delays_read || self.forwarded_at.is_some_and(|at| now.since(at) < config.request_timeout);
+        let may_wait = lacks_commit && config.skips_panics() && !has_clients();
+        let due = may_wait.then(|| self.commit_due.unwrap_or(now.after(COMMIT_DELAY)));
+        self.commit_due = due.filter(|due| *due > now);
+        lacks_commit && self.commit_due.is_none()
     }
 
     /// Returns whether the peer has all entries up to `last`, and knows that they are committed.

@@ -119,7 +119,8 @@ impl Protocol {
         for (id, peer) in &mut peers {
             self.send_snapshot(*id, peer, snapshot_rate);
             let is_sent = self.send_entries(*id, peer);
-            let is_due = is_heartbeat_due || peer.round_sent < round || peer.lacks_commit(applied, cleared);
+            let needs_commit = peer.needs_commit(applied, cleared, self.now, &self.config);
+            let is_due = is_heartbeat_due || peer.round_sent < round || needs_commit;
             if is_due && !is_sent {
                 self.send_append(*id, peer, Entries::empty());
             }

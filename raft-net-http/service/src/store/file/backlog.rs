@@ -53,10 +53,6 @@ impl Backlog {
         self.0.iter().map(|stage| stage.pages.len()).sum()
     }
 
-    pub(super) fn begin(&mut self) {
-        self.open_stage();
-    }
-
     pub(super) fn size(&self) -> Option<u64> {
         self.0.iter().rev().find_map(|stage| stage.size)
     }
