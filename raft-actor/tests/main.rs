@@ -6,6 +6,7 @@ mod backup;
 mod bad_peers;
 mod broken_snapshots;
 mod code_rules;
+mod commit_delay;
 mod concurrent_outboxes;
 mod core;
 mod deadline_backlogs;
