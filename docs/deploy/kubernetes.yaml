@@ -82,9 +82,9 @@ spec:
         - name: node
           image: raft-example
           # Kubernetes first evicts the pods that use more than they request. Raise the memory and the quota together.
-          # 2Gi of this are for a full table of idempotency keys with their outputs, during a snapshot transfer.
+          # 2.5Gi of this are for a full table of idempotency keys with their outputs, during a snapshot transfer.
           resources:
-            requests: { cpu: 500m, memory: 3Gi }
+            requests: { cpu: 500m, memory: 3584Mi }
           securityContext:
             allowPrivilegeEscalation: false
             capabilities:

@@ -181,7 +181,8 @@ pub struct Config {
     /// Maximum number of idempotency keys. Writes with further keys are refused. At least 1. With shards, the
     /// limit applies to each shard. `None` means 500,000, but see `fair_key_limits`. Default: None.
     pub idempotency_keys_max: Option<u64>,
-    /// The same limit for the keys of one user. `None` means 10,000. Default: None.
+    /// The same limit for the keys of one user. `None` means 10,000, or no limit with `fair_key_limits`.
+    /// Default: None.
     pub idempotency_user_keys_max: Option<u64>,
     /// Keep the last eighth of `idempotency_keys_max` for users with few keys. Its `None` then means four
     /// million, which shards divide down to 572,000 each. A user has no limit by default. Default: false.

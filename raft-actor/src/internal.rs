@@ -22,7 +22,7 @@ pub use crate::{
         digest::{build_id, build_of, request_fingerprint, request_hash},
         message_pack::command_text,
         named_outbox::outbox_name,
-        records::{KeyRecords, position_in},
+        records::{KeyRecords, POSITION, position_in},
     },
     status::problems::*,
 };

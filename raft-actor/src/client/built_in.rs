@@ -64,7 +64,7 @@ impl<S: BatchStateMachine> Node<Sessions<S>> {
             let pending = self.submit_encoded(None, since, built_in.encode_before(&encoded));
             async { Ok(pending.result().await?.1) }
         };
-        let (output, wait) = key.write(&self.0.config, send).await?;
+        let (output, wait) = key.attempts(&self.0.config).send(BuiltIn::write, send).await?;
         if matches!(&output, SessionOutput::Output(it) if S::is_retryable(it)) {
             key.forget(&self.0.runtime, send).await;
         }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use crate::{
-    config::Config,
     error::{
         SessionError::{TooManyKeys, TooManyKeysOfUser},
         WriteError,
@@ -13,7 +12,7 @@ use crate::{
     sessions::{
         SessionId, SessionOutput,
         built_in::BuiltIn,
-        keys::{KeyUse, LoggedKey},
+        keys::{Attempts, KeyUse, LoggedKey},
     },
     types::ClusterTime,
 };
@@ -26,39 +25,32 @@ const TICK: Duration = Duration::from_millis(1);
 /// The output of a write with a key. After a refusal at a limit, also how long it takes until there is room.
 pub(crate) type KeyedOutput<O> = (SessionOutput<O>, Option<Duration>);
 
-impl KeyUse {
-    /// Sends the write. The entry has no field for a reserve, so a second entry with other limits asks for it.
-    pub(crate) async fn write<O, F: Future<Output = Result<SessionOutput<O>, WriteError>>>(
+impl Attempts {
+    /// Sends the write or the claim that `entry` creates.
+    pub(crate) async fn send<O, F: Future<Output = Result<SessionOutput<O>, WriteError>>>(
         self,
-        config: &Config,
+        entry: fn(LoggedKey) -> BuiltIn,
         send: impl Fn(BuiltIn) -> F,
     ) -> Result<KeyedOutput<O>, WriteError> {
-        let (any_user, quiet_user) = self.with_reserve();
-        let mut key = if config.fair_key_limits { any_user } else { self };
-        let mut output = key.send(|key| send(BuiltIn::write(key))).await?;
-        if config.fair_key_limits && matches!(output, SessionOutput::Refused(TooManyKeys)) {
-            match quiet_user.send(|key| send(BuiltIn::write(key))).await? {
+        let mut key: KeyUse = self.any_user;
+        let mut output = key.send(|key| send(entry(key))).await?;
+        if let (Some(quiet_user), SessionOutput::Refused(TooManyKeys)) = (self.quiet_user, &output) {
+            match quiet_user.send(|key| send(entry(key))).await? {
                 SessionOutput::Refused(TooManyKeysOfUser) => {}
                 other => (key, output) = (quiet_user, other),
             }
         }
-        Ok(key.with_wait(output, send).await)
-    }
-
-    /// Asks how long a refused key must wait. A release before 0.1.6 does not say.
-    pub(crate) async fn with_wait<O, F: Future<Output = Result<SessionOutput<O>, WriteError>>>(
-        self,
-        output: SessionOutput<O>,
-        send: impl Fn(BuiltIn) -> F,
-    ) -> KeyedOutput<O> {
         if !matches!(output, SessionOutput::Refused(TooManyKeys | TooManyKeysOfUser)) {
-            return (output, None);
+            return Ok((output, None));
         }
-        (output, send(BuiltIn::Forget(self, ClusterTime(0))).await.ok().and_then(|it| it.as_wait()))
+        // A release before 0.1.6 does not say how long the key must wait.
+        Ok((output, send(BuiltIn::Forget(key, ClusterTime(0))).await.ok().and_then(|it| it.as_wait())))
     }
+}
 
+impl KeyUse {
     /// Sends a write or a claim in the newest format that all members of its group can decode.
-    pub(crate) async fn send<O, F: Future<Output = Result<SessionOutput<O>, WriteError>>>(
+    async fn send<O, F: Future<Output = Result<SessionOutput<O>, WriteError>>>(
         self,
         send: impl Fn(LoggedKey) -> F,
     ) -> Result<SessionOutput<O>, WriteError> {

@@ -68,11 +68,14 @@ impl KeyUse {
         }
     }
 
-    /// Returns the limits for any user, which leave the last eighth free, and those for a user with few keys.
-    pub(crate) fn with_reserve(self) -> (KeyUse, KeyUse) {
-        let reserve: u64 = self.keys_max / 8;
+    /// With `fair_key_limits`, keeps the last eighth for users with few keys.
+    pub(crate) fn attempts(self, config: &Config) -> Attempts {
+        let reserve: u64 = if config.fair_key_limits { self.keys_max / 8 } else { 0 };
         let user_keys_max = (reserve / 8).clamp(1, FEW_KEYS).min(self.user_keys_max);
-        (KeyUse { keys_max: self.keys_max - reserve, ..self }, KeyUse { user_keys_max, ..self })
+        Attempts {
+            any_user: KeyUse { keys_max: self.keys_max - reserve, ..self },
+            quiet_user: (reserve > 0).then_some(KeyUse { user_keys_max, ..self }),
+        }
     }
 
     /// Doubles the limits, so that a shard which its own writes have filled still takes the claims of others.
@@ -80,6 +83,13 @@ impl KeyUse {
         let [keys_max, user_keys_max] = [self.keys_max, self.user_keys_max].map(|max| max.saturating_mul(2));
         KeyUse { keys_max, user_keys_max, ..self }
     }
+}
+
+/// An entry has no field for a reserve. So after a refusal, a second entry with other limits asks for it.
+#[derive(Clone, Copy)]
+pub(crate) struct Attempts {
+    pub(crate) any_user: KeyUse,
+    pub(crate) quiet_user: Option<KeyUse>,
 }
 
 /// The key of an entry, with the rules of release 0.1.4 or with today's.

@@ -19,7 +19,11 @@ use crate::{
         WriteError,
     },
     runtime::BoxFuture,
-    sessions::{KeyedRequest, SessionOutput, built_in::BuiltIn, keys::KeyUse},
+    sessions::{
+        KeyedRequest, SessionOutput,
+        built_in::BuiltIn,
+        keys::{Attempts, KeyUse},
+    },
     state_machine::{StateMachineError, explain_encoding},
     types::ShardId,
 };
@@ -61,15 +65,20 @@ impl Router {
         command: Bytes,
     ) -> BoxFuture<'_, Result<KeyedOutput<Output>, WriteError>> {
         Box::pin(async move {
-            let (claim, send_home) = (key.for_claim(), |it| self.send_built_in(home, 1, it, &[]));
+            // Claims can fill a shard beyond the limits of writes, so the reserve of both lies above theirs.
+            let Attempts { any_user, quiet_user } = key.attempts(&self.config);
+            let write = Attempts { any_user, quiet_user: quiet_user.map(KeyUse::for_claim) };
+            let (claim, send_home) = (Attempts { any_user: any_user.for_claim(), ..write }, |it| {
+                self.send_built_in(home, 1, it, &[])
+            });
             if home != shard
-                && let refused @ SessionOutput::Refused(_) =
-                    claim.send(|it| send_home(BuiltIn::claim(it))).await?
+                && let refused @ (SessionOutput::Refused(_), _) =
+                    claim.send(BuiltIn::claim, send_home).await?
             {
-                return Ok(claim.with_wait(refused, send_home).await);
+                return Ok(refused);
             }
             let written =
-                key.write(&self.config, |it| self.send_built_in(shard, since, it, &command)).await?;
+                write.send(BuiltIn::write, |it| self.send_built_in(shard, since, it, &command)).await?;
             // The claims for one full shard would fill all others. If this fails, the claim expires.
             if home != shard && matches!(written.0, SessionOutput::Refused(TooManyKeys | TooManyKeysOfUser)) {
                 let _ = send_home(BuiltIn::Release(key)).await;

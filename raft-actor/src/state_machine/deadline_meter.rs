@@ -109,9 +109,13 @@ pub(crate) fn note_key_usage(counts: [(u64, u64); 2]) {
     let Some(meter) = METER.take() else { return };
     let (now, mut usage) = ((meter.clock)(), meter.key_usage.lock().unwrap_or_else(PoisonError::into_inner));
     for (highest, (count, limit)) in usage.iter_mut().zip(counts) {
-        let percent: u64 = count * 100 / limit;
+        let percent: u64 = (count * 100).checked_div(limit).map_or(100, |it| it.min(100));
         if percent >= highest.0 || now >= highest.1 {
             *highest = (percent, now.after(USAGE_TIME));
+        }
+        // The entries for the reserve of a full table have a limit per user that no setting names.
+        if highest.0 == 100 {
+            break;
         }
     }
     drop(usage);

@@ -23,7 +23,8 @@ pub enum KeyRecords {
     Packed,
 }
 
-const POSITION: &[u8] = b"position";
+/// The key of the record that [`position_in`] reads.
+pub const POSITION: &[u8] = b"position";
 
 /// Creates the record that says which entries the state contains. They are described like those of a
 /// snapshot. If the state comes from the leader's snapshot, `contained` has the id of that snapshot, and

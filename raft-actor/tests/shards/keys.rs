@@ -39,7 +39,11 @@ fn credit(numbers: &Cell<u64>) -> Command {
 }
 
 /// Returns how many writes it has intended.
-async fn fill_and_retry(runtime: &SharedRuntime, write: impl AsyncFn(u64, KeyedRequest) -> Written) -> i64 {
+async fn fill_and_retry(
+    runtime: &SharedRuntime,
+    few: u64,
+    write: impl AsyncFn(u64, KeyedRequest) -> Written,
+) -> i64 {
     let is_applied = |it: &Written| matches!(it, Ok((SessionOutput::Output(Ok(())), None)));
     let mut count = 0;
     loop {
@@ -51,10 +55,10 @@ async fn fill_and_retry(runtime: &SharedRuntime, write: impl AsyncFn(u64, KeyedR
         sleep(runtime, Duration::from_millis(300)).await;
     }
     assert_eq!(count, 112, "the last eighth stays free");
-    for number in 0..2 {
+    for number in 0..few {
         assert!(is_applied(&write(number, request(2, number)).await), "a quiet user is served");
     }
-    let refusal = write(0, request(2, 2)).await.unwrap().0;
+    let refusal = write(0, request(2, few)).await.unwrap().0;
     assert_eq!(refusal, SessionOutput::Refused(SessionError::TooManyKeys));
     // Late retries through other nodes need no room.
     assert!(join_all((0..count).map(|it| write(it + 1, request(1, it)))).await.iter().all(is_applied));
@@ -64,7 +68,7 @@ async fn fill_and_retry(runtime: &SharedRuntime, write: impl AsyncFn(u64, KeyedR
     assert!(!is_applied(&write(1, request(1, count)).await), "the wait is not too long");
     sleep(runtime, Duration::from_millis(200)).await;
     assert!(is_applied(&write(2, request(1, count)).await), "the wait is long enough");
-    count as i64 + 3
+    (count + few + 1) as i64
 }
 
 #[test]
@@ -79,11 +83,12 @@ fn a_busy_user_leaves_room_for_a_quiet_one_and_learns_how_long_to_wait() {
             cluster.leader().await;
             let node = |number: u64| cluster.node(NodeId(number % 3 + 1));
             let write = async |number, request| node(number).write_keyed(request, credit(&numbers)).await;
-            let intended = fill_and_retry(&runtime, write).await;
+            let intended = fill_and_retry(&runtime, 2, write).await;
             let balance = node(0).read(|it| raft_actor::Queries::answer(it.machine(), ())).await;
             assert_eq!(balance, Ok(intended));
             let meters = node(0).meters().await.unwrap();
             assert_eq!((meters.keys_refused, meters.user_keys_refused, meters.keys_percent), (2, 0, 100));
+            assert_eq!(meters.user_keys_percent, 0, "no setting limits a user");
             cluster.sleep(Duration::from_secs(61)).await;
             assert_eq!(node(0).meters().await.unwrap().keys_percent, 0);
             cluster.shutdown().await;
@@ -105,8 +110,30 @@ fn the_same_holds_in_a_shard_through_any_node() {
             let write = async |number: u64, request| {
                 nodes[number as usize % nodes.len()].write_keyed(request, credit(&numbers)).await
             };
-            let intended = fill_and_retry(&cluster.runtime, write).await;
+            let intended = fill_and_retry(&cluster.runtime, 4, write).await;
             assert_eq!(nodes[0].query_all(()).await.unwrap().into_iter().sum::<i64>(), intended);
         });
     }
+}
+
+#[test]
+fn the_claims_of_a_busy_user_leave_the_reserve_of_a_hot_shard_free() {
+    simulate(1, async |simulator| {
+        let (cluster, mut nodes) = (Cluster::new(&simulator), Vec::<BankNode>::new());
+        cluster.configure(configure);
+        for id in NODES {
+            nodes.push(cluster.restart_as(id).await.1);
+        }
+        cluster.sleep(3000).await;
+        let is_applied = async |user, number, account: String| {
+            let command = Command::Credit { account, amount: 1, shard: None, number };
+            let written = nodes[0].write_keyed(request(user, number), command).await;
+            matches!(written.unwrap().0, SessionOutput::Output(_))
+        };
+        for number in 0..1000 {
+            is_applied(1, number, if number < 112 { "a".to_owned() } else { number.to_string() }).await;
+        }
+        assert!(!is_applied(1, 1000, "a".to_owned()).await);
+        assert!(is_applied(2, 0, "a".to_owned()).await);
+    });
 }

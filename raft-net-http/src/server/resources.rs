@@ -43,6 +43,7 @@ pub struct ResourceLevels {
     /// The free bytes and the size of the fullest file system in the data directory, if they are known.
     pub disk_bytes: Option<(u64, u64)>,
     /// The number of client connections, and their limit. `None` in a server of the application.
+    #[doc(hidden)]
     pub client_connections: Option<(u64, u64)>,
     /// When the newest scheduled backup that this node has saved or found began.
     pub last_backup: Option<SystemTime>,

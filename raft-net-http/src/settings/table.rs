@@ -346,7 +346,8 @@ table! {
          limit applies to each shard. By default, it is 500000, but see fair_key_limits.";
     optional("idempotency_user_keys_max", "10000")
         => idempotency_user_keys_max: values.parse(name, parse_integer),
-        "The same limit for the keys of one user of `write_once` or of a login. By default, it is 10000.";
+        "The same limit for the keys of one user of `write_once` or of a login. By default, it is 10000,\n\
+         but see fair_key_limits.";
     new("fair_key_limits", "false") => fair_key_limits: values.flag(name),
         "Keep the last eighth of idempotency_keys_max for users with few keys. That limit is then 4000000\n\
          by default, which shards divide down to 572000 each, and a user has no limit by default.";

@@ -102,7 +102,8 @@ impl Torture {
         let timeout = VOTER_TIMEOUT.as_secs();
         let flags = format!(
             "--join --self-repair --initial-snapshot --log-archive --archive-interval 10s --voters {VOTERS} \
-             --feed-history --upload-bytes-max 64MiB --voter-timeout {timeout}s {housekeeping} --backup-to"
+             --feed-history --upload-bytes-max 64MiB --fair-key-limits --packed-keys \
+             --voter-timeout {timeout}s {housekeeping} --backup-to"
         );
         self.cluster.flags = flags.split_whitespace().map(Into::into).chain([backups.into()]).collect();
         (1..=VOTERS).try_for_each(|node| self.cluster.start(node))?;

@@ -191,20 +191,20 @@ impl KeyTable {
         }
         loop {
             let [all, of_user] = self.counts(key);
-            let refusal = match () {
-                () if of_user >= key.user_keys_max => SessionError::TooManyKeysOfUser,
-                () if all >= key.keys_max => SessionError::TooManyKeys,
-                () => {
-                    // After a pause, most keys can be expired ones that wait for their removal.
-                    if self.receipts.first().is_none_or(|first| first >= head(now, [0; _])) {
-                        note_key_usage([(all + 1, key.keys_max), (of_user + 1, key.user_keys_max)]);
-                    }
-                    return Ok(None);
-                }
+            let result = match () {
+                () if of_user >= key.user_keys_max => Err(SessionError::TooManyKeysOfUser),
+                () if all >= key.keys_max => Err(SessionError::TooManyKeys),
+                () => Ok(None),
             };
-            if !self.remove_expired(now) {
-                return Err(refusal);
+            // After a pause, most keys can be expired ones that wait for their removal.
+            if self.receipts.first().is_none_or(|first| first >= head(now, [0; _])) {
+                note_key_usage([(all + 1, key.keys_max), (of_user + 1, key.user_keys_max)]);
+                return result;
             }
+            if result.is_ok() {
+                return result;
+            }
+            self.remove_expired(now);
         }
     }
 

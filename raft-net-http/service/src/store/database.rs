@@ -11,7 +11,10 @@ use std::{
 };
 
 use crc_fast::{CrcAlgorithm, Digest};
-use raft_actor::state_machine::{RecordChange, Records, StateMachineError};
+use raft_actor::{
+    internal::POSITION,
+    state_machine::{RecordChange, Records, StateMachineError},
+};
 use redb::{
     AccessGuard, Durability, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition,
     WriteTransaction,
@@ -329,6 +332,13 @@ impl Database {
         self.health.guard(|| records.iter()?.map(verified_row).collect())
     }
 
+    /// Returns only the record of the position in the log. The others can contain millions of keys.
+    pub(super) fn position(&self) -> Result<Records, StoreError> {
+        let records = self.read(RECORDS)?;
+        let value = self.health.guard(|| verified_value(&records, POSITION))?;
+        Ok(value.into_iter().map(|value| (POSITION.to_vec(), value)).collect())
+    }
+
     /// Flushes and closes the file, even if a backup still reads it. After an error, the next start replays
     /// the log.
     pub(super) fn close(&self) {
@@ -363,7 +373,10 @@ pub(super) fn verify_rows(redb: &redb::Database) -> Result<(), redb::Error> {
     })
 }
 
-pub(super) fn store_records(write: &WriteTransaction, changes: Vec<RecordChange>) -> Result<(), redb::Error> {
+pub(super) fn store_records(
+    write: &WriteTransaction,
+    changes: impl IntoIterator<Item = RecordChange>,
+) -> Result<(), redb::Error> {
     let mut records = write.open_table(RECORDS)?;
     for (key, value) in changes {
         match value {

@@ -219,8 +219,8 @@ impl Directory {
             health.guard(|| Ok(end.close()?))?;
             drop(rows);
             if next.is_none() {
-                let records = records.clone().into_iter().map(|(key, value)| (key, Some(value)));
-                health.guard(|| store_records(&write, records.collect()))?;
+                let records = records.iter().map(|(key, value)| (key.clone(), Some(value.clone())));
+                health.guard(|| store_records(&write, records))?;
             }
             facts.set_size(size);
             health.guard(|| Ok(write.commit()?))?;

@@ -56,7 +56,7 @@ struct Latest {
 
 impl Latest {
     fn load<S: Store>(database: &Arc<Database>) -> Result<Latest, StoreError> {
-        database.load_capacities(!database.records()?.is_empty())?;
+        database.load_capacities(!database.position()?.is_empty())?;
         Latest::of::<S>(&View::frozen(database, Schema(S::TABLES))?, database)
     }
 
@@ -134,7 +134,7 @@ impl<S: Store> StoreMachine<S> {
     /// Stores the capacity of each new queue before a later build can declare another one.
     fn store_capacities(&mut self) -> Result<(), StateMachineError> {
         let database = self.latest.database.clone();
-        let version = known_version::<S>(&database.records()?)?;
+        let version = known_version::<S>(&database.position()?)?;
         if database.capacities().in_version(version, Schema(S::TABLES)).is_some() {
             self.write(|tables| {
                 tables.enter_version(version);
