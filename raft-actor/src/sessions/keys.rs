@@ -14,7 +14,7 @@ use crate::{config::Config, types::ShardId};
 /// writes can go to one shard.
 const LIMITS_DEFAULT: (u64, u64) = (500_000, 10_000);
 
-/// With `fair_key_limits`, the shards divide this limit. Each keeps at least the one above outside its reserve.
+/// With `fair_key_limits`, the shards divide this limit. Without its reserve, each keeps the one above.
 const FAIR_KEYS_MAX: u64 = 4_000_000;
 const FAIR_SHARD_KEYS_MIN: u64 = 572_000;
 
@@ -49,8 +49,8 @@ pub(crate) struct KeyUse {
 }
 
 impl KeyUse {
-    /// `shard` is that of the write, with the number of all shards. Both hashes cover it, so a claim admits no
-    /// retry that another shard would apply again.
+    /// `shard` is that of the write, with the number of all shards. Both hashes cover it, so a claim admits
+    /// no retry that another shard would apply again.
     pub(crate) fn new(request: KeyedRequest, config: &Config, shard: Option<(ShardId, u64)>) -> KeyUse {
         let (shard, shards) = shard.map_or((0, 1), |(shard, shards)| (u64::from(shard.0), shards));
         let (keys_max, user_keys_max) = match config.fair_key_limits {

@@ -1,5 +1,5 @@
-//! Detects a backlog of deadlines, a slow `fire`, and idempotency keys near their limits. Nothing here affects
-//! the state.
+//! Detects a backlog of deadlines, a slow `fire`, and idempotency keys near their limits. Nothing here
+//! affects the state.
 //!
 //! The meter reaches `fire` in a thread-local variable, because it must pass through state machines that wrap
 //! others.

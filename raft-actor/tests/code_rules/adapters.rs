@@ -44,7 +44,7 @@ const DEFAULTS: &[(&str, &str, &str)] = &[
     ("new_commands::NewCommands database::StoredBatch exchange::OneEntry histories::SingleEntry",
      "refuse encoded_command", "only sessions call them, and these sources feed the application"),
     ("Sessions Shards MonitoredStateMachine",
-     "erased_outputs is_retryable encode_first_layout_output convert_first_layout_output",
+     "erased_outputs is_retryable key_records encode_first_layout_output convert_first_layout_output",
      "sessions and their clients call them on the state machine inside"),
     ("any_machine::Decoder shard::SingleEntry state_machine::MonitoredCommands", "acknowledgement",
      "only sessions decode an acknowledgement"),
@@ -68,6 +68,7 @@ const DEFAULTS: &[(&str, &str, &str)] = &[
     ("state_machine::MonitoredCommands", "refuse", NO_SKIPS),
     ("MonitoredStateMachine", "built_in_format", NO_KEYS),
     ("Observed", "is_retryable", NO_KEYS),
+    ("Observed DurableMachine", "key_records", "the default format suits every database"),
     ("Observed", "CODEC", "a `Simulation` exports nothing"),
 ];
 

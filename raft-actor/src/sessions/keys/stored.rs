@@ -96,7 +96,7 @@ fn key_name(id: KeyId) -> Vec<u8> {
     [KEY_PREFIX, &id].concat()
 }
 
-/// Passes each receipt of a snapshot to `visit`. Returns `None` if the bytes are malformed, or if `visit` does.
+/// Passes each receipt of a snapshot to `visit`. Returns `None` for malformed bytes, or if `visit` does.
 pub(crate) fn read_receipts(
     reader: &mut impl BufRead,
     visit: &mut dyn FnMut(&[u8]) -> Option<()>,

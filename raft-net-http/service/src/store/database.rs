@@ -43,8 +43,8 @@ const EVICTED_PAGES_MAX: u64 = 1024;
 /// Limits what a scan reads ahead.
 const PAGE_BYTES: usize = 32 << 10;
 
-/// redb copies and hashes each page that a transaction changes. So batches share a transaction, until a digest,
-/// a flush or a full cache needs its commit.
+/// redb copies and hashes each page that a transaction changes. So batches share a transaction, until a
+/// digest, a flush or a full cache needs its commit.
 struct Pending {
     write: WriteTransaction,
     evictions_at_start: u64,

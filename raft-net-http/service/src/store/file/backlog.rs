@@ -1,8 +1,8 @@
 //! The changes that wait in memory while the disk is full, or busy with an fsync.
 //!
-//! redb refuses every access after an error, so it must not see that of a full disk. And commands must not wait
-//! for an fsync. Once a change waits, all later ones wait behind it, including the fsyncs. The disk therefore
-//! only has states that a crash could leave.
+//! redb refuses every access after an error, so it must not see that of a full disk. And commands must not
+//! wait for an fsync. Once a change waits, all later ones wait behind it, including the fsyncs. The disk
+//! therefore only has states that a crash could leave.
 
 use std::{
     collections::{BTreeMap, VecDeque},
