@@ -118,6 +118,7 @@ impl Place {
     ) -> Result<Result<T, NeedsLeader>, StateMachineError> {
         let open = |trusts: bool| -> Result<Result<T, NeedsLeader>, StoreError> {
             let database = Arc::new(directory.open(trusts)?);
+            // Reading all records finds their damage while the node can still repair it.
             let mismatch = self.mismatch(&database.records()?);
             mismatch.map_or_else(|| load(database).map(Ok), |mismatch| Ok(Err(mismatch)))
         };
