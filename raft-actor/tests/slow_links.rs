@@ -157,8 +157,8 @@ fn distance_does_not_count_as_a_slow_link() {
 
 #[test]
 fn a_burst_of_large_entries_causes_no_election() {
-    for (mbit, groups) in [(2, 1), (10, 1), (10, 8)] {
-        simulate(1, async |simulator| {
+    for (seed, (mbit, groups)) in (1..).zip([[(2, 1), (10, 1), (10, 8), (10, 8)]; 8].concat()) {
+        simulate(seed, async |simulator| {
             let site = Site::start(simulator, groups, 0).await;
             let terms = site.terms().await;
             site.network.bandwidth(mbit * MBIT);

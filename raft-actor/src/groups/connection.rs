@@ -24,8 +24,8 @@ use crate::{
 const RETRY_MIN: Duration = Duration::from_millis(2);
 const RETRY_MAX: Duration = Duration::from_millis(100);
 
-/// A group can add more messages to a batch as long as its part of the batch is smaller than this. On a slow
-/// link, the heartbeats of the other groups wait for that part.
+/// Only the first message of a group can make its part of a batch larger than this. On a slow link, the
+/// heartbeats of the other groups wait for that part.
 const GROUP_BYTES_MAX: u64 = PART_BYTES;
 
 /// After this time, the connection sends an empty batch, so that the transport notices if the peer has
@@ -328,7 +328,7 @@ impl Sender {
 
     /// Adds messages to the next batch. Waits while this group's part of the batch is full.
     pub(super) async fn send(&mut self, messages: Vec<Envelope>) -> Result<(), TransportError> {
-        let mut messages = messages.into_iter();
+        let mut messages = messages.into_iter().peekable();
         poll_fn(|context| {
             let mut state = self.connection.lock();
             if state.open != Some(self.number) {
@@ -337,8 +337,8 @@ impl Sender {
             if self.batch != state.batches {
                 (self.batch, self.bytes) = (state.batches, 0);
             }
-            while self.bytes < GROUP_BYTES_MAX
-                && let Some(envelope) = messages.next()
+            while let Some(envelope) = messages
+                .next_if(|it| self.bytes == 0 || self.bytes + it.message.size_bytes() <= GROUP_BYTES_MAX)
             {
                 self.bytes += envelope.message.size_bytes();
                 state.outbox.push(envelope);

@@ -12,7 +12,7 @@ use super::{
 const FIRST_PAGE_ROWS: usize = 8;
 const PAGE_ROWS_MAX: usize = 512;
 
-#[expect(clippy::large_enum_variant, reason = "a scan is short-lived, and a box would cost an allocation")]
+#[allow(clippy::large_enum_variant, reason = "a scan is short-lived, and a box would cost an allocation")]
 pub(super) enum Cursor<'a> {
     Open(redb::Range<'a, Raw, Raw>),
     /// A range of the pending transaction can't outlive the lock of the database. A commit would avoid that,
