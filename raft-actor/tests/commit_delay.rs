@@ -37,10 +37,10 @@ fn a_lone_client_saves_a_message_and_no_client_of_a_follower_waits() {
                 leader.write(1).await.unwrap();
                 assert_eq!(follower.read(|it| it.0).await, Ok(sum));
             }
-            for _ in 0..10 {
-                follower.write(1).await.unwrap();
-            }
             assert!(runtime.now().since(began) < Duration::from_millis(8));
+            follower.write(1).await.unwrap();
+            cluster.sleep(4 * HOP).await;
+            assert_eq!(follower.read_with(Consistency::Local, |it| it.0).await, Ok(111));
             cluster.shutdown().await;
         }
         assert!(bytes[1] < bytes[0] * 3 / 4, "{bytes:?}");

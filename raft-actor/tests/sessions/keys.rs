@@ -193,6 +193,16 @@ fn the_second_format_of_the_built_in_commands_keeps_its_meaning() {
 }
 
 #[test]
+fn the_release_of_a_claim_keeps_a_key_with_the_same_first_bytes_and_expiry() {
+    let (state, written) = (&mut Sessions::new(Sizes::default()), logged_key(1, [1, 1], 9));
+    let mut claimed = written.clone();
+    claimed[15] = 2;
+    assert_eq!(apply_logged(state, &[&[4, 4], &written, &[3]]), Ok(1));
+    assert_eq!([5, 3].map(|variant| apply_logged(state, &[&[4, variant], &claimed])), [Ok(0), Ok(0)]);
+    assert_eq!(apply_logged(state, &[&[4, 4], &written, &[3]]), Ok(1));
+}
+
+#[test]
 fn after_a_reduction_of_the_lifetime_the_older_outputs_give_way() {
     let (mut state, megabyte) = (Sessions::new(Sizes::default()), [0xc0, 0x84, 0x3d]);
     let mut write =
