@@ -19,12 +19,13 @@ use crate::{
     config::Config,
     node::{
         AnyNode, Node, NodeBuilder, ShutdownOutcome, Survey,
+        probed::probed,
         running_groups::{Extension, RunningGroups},
     },
     observer::Observer,
     runtime::{Runtime, SharedRuntime},
     state_machine::{BatchStateMachine, Witness},
-    status::{Evidence, PeerState, Status},
+    status::{Evidence, PeerState, Status, missing::MissingMethods},
     transport::{Inbox, PeerLink, Transport, TransportError},
     types::{GroupId, NodeId},
 };
@@ -105,7 +106,8 @@ impl Groups {
         let runtime: SharedRuntime = Arc::new(runtime);
         let addresses = addresses.into_iter().map(|(node, address)| (node, address.into())).collect();
         let running = Arc::new(RunningGroups::new());
-        let addresses = Addresses::new(addresses, Arc::new(transport), Arc::downgrade(&running));
+        let transport = probed(Arc::new(transport), &running.missing);
+        let addresses = Addresses::new(addresses, transport, Arc::downgrade(&running));
         let transport = Arc::new(SharedTransport::new(id, addresses, runtime.clone()));
         Groups { id, runtime, transport, running, observers: Arc::new(|_| None) }
     }
@@ -165,6 +167,10 @@ impl Groups {
     /// Returns the inbox to which a transport delivers the messages for all groups.
     pub fn inbox(&self) -> Arc<dyn Inbox> {
         self.running.clone()
+    }
+
+    pub(crate) fn missing(&self) -> &Arc<MissingMethods> {
+        &self.running.missing
     }
 
     /// Returns the addresses of all nodes.

@@ -31,6 +31,10 @@ pub mod joining {
     pub use crate::node::joining::*;
 }
 
+pub mod missing {
+    pub use crate::status::missing::*;
+}
+
 pub mod offline {
     pub use crate::offline::*;
 }

@@ -8,6 +8,9 @@
 //! - [`Config`]: timeouts and limits.
 //! - [`error`]: what can fail, and what to do about it.
 //! - [`Groups`]: runs several Raft groups in one process. [`shards`] spreads data over them.
+//! - [`LogStorage`](storage::LogStorage), [`SnapshotStorage`](storage::SnapshotStorage),
+//!   [`GroupStorage`](storage::GroupStorage), [`Transport`](transport::Transport) and
+//!   [`Runtime`](runtime::Runtime): the parts that you can replace, each with its contract.
 //! - [`core`]: makes every Raft decision, and does no I/O. An [`observer`] receives each of its steps.
 
 // Terms that all other modules use.

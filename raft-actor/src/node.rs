@@ -22,7 +22,7 @@ pub(crate) use crate::{
 use crate::{
     actors::{
         consensus::{TurnSignals, peers::ExpectedPeers},
-        messages::{IfLarge, Job, ToApplier, ToConsensus, ToLogStore},
+        messages::{IfLarge, Job, ToApplier, ToConsensus, ToLogStore, ToSnapshotter},
     },
     backup::Backup,
     config::Config,
@@ -40,7 +40,7 @@ use crate::{
     },
     shutdown::ShutdownState,
     state_machine::{BatchStateMachine, DeadlineMeter, MachineType, Witness},
-    status::{Evidence, StateDigest, Status},
+    status::{Evidence, StateDigest, Status, missing::MissingMethods},
     transport::Inbox,
     types::{ClusterTime, GroupId, LogId, LogIndex, NodeId, Role},
 };
@@ -57,6 +57,7 @@ mod keys;
 mod launch;
 mod leading;
 mod outbox;
+pub(crate) mod probed;
 mod purge;
 mod reads;
 pub mod recovery;
@@ -172,6 +173,8 @@ pub(crate) struct Shared {
     pub(crate) consensus: Addr<ToConsensus>,
     applier: Addr<ToApplier>,
     log_store: Addr<ToLogStore>,
+    snapshotter: Option<Addr<ToSnapshotter>>,
+    missing: Arc<MissingMethods>,
     /// Whether the state machine has a database with a monitor.
     has_database: bool,
     write_permits: Permits,
@@ -202,6 +205,7 @@ impl Shared {
             outboxes: self.outboxes.backlogs(),
             // A follower can lag.
             has_overdue_deadlines: status.role == Role::Leader && self.deadline_meter.is_overdue(),
+            missing_methods: self.missing.names(),
             is_fire_slow: self.deadline_meter.is_fire_slow(now),
             ..status
         })

@@ -8,6 +8,8 @@ mod evidence;
 mod group_health;
 mod health;
 mod log_alarms;
+#[allow(missing_docs, reason = "the book explains each method")]
+pub(crate) mod missing;
 #[allow(missing_docs, reason = "the book explains each problem")]
 pub(crate) mod problems;
 
@@ -142,26 +144,26 @@ pub struct Status {
     #[serde(default)]
     pub failing_tasks: BTreeMap<String, String>,
     /// The waiting events of each outbox that has a delivery, by name. The numbers can be a second old.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(default)]
     pub outboxes: BTreeMap<String, Backlog>,
     /// Whether a write through this node has met `idempotency_keys_max` within the last minute.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub lacks_room_for_keys: bool,
     /// The same for `idempotency_user_keys_max`.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub lacks_room_for_user_keys: bool,
     /// Whether this node leads, and a deadline of its state machine has stayed due for ten seconds.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub has_overdue_deadlines: bool,
     /// Whether slow calls of [`StateMachine::fire`](crate::StateMachine::fire) have recently taken a tenth of
     /// this node's time.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub is_fire_slow: bool,
     /// The latest digests of the state since the node started, oldest first. [`Health`] compares them.
     #[serde(default)]
     pub digests: Vec<StateDigest>,
     /// Set if the latest digest has failed. Contains the reason.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub digest_error: Option<String>,
     /// The addresses in use for this node and its peers. They differ from those in the member list after
     /// nodes have restarted at new addresses.
@@ -181,7 +183,7 @@ pub struct Status {
     #[serde(default)]
     pub self_repair: bool,
     /// [`Config::drill`](crate::Config::drill).
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub is_drill: bool,
     /// The learners with which this leader would replace a dead voter. See
     /// [`Config::voters`](crate::Config::voters).
@@ -192,7 +194,7 @@ pub struct Status {
     pub vacant_nodes: BTreeSet<NodeId>,
     /// Why this leader does not take its next step of `self_repair`. The text continues "the leader waits".
     #[doc(hidden)]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub repair_waits: Option<String>,
     /// The peers that this leader has left behind for `voter_timeout`.
     #[serde(skip)]
@@ -215,7 +217,7 @@ pub struct Status {
     pub replication_error: Option<String>,
     /// Set for ten minutes after the node has overcome a failure of its state machine. Contains the index,
     /// the panic and the outcome. See [`Config::skip_panics`](crate::Config::skip_panics).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub recent_apply_failure: Option<String>,
     /// Whether the leader's state machine has failed or hangs. This is public only for `raft-actor-admin`.
     #[doc(hidden)]
@@ -227,8 +229,12 @@ pub struct Status {
     #[serde(skip)]
     pub is_replaying: bool,
     /// Whether this leader waits at a command that a node has applied before. A skip would lose that write.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub(crate) was_failed_command_applied: bool,
+    /// The optional methods that the node's storage, transport or runtime lacks, such as `LogStorage::erase`.
+    /// Some appear only after the node has first needed them.
+    #[serde(default)]
+    pub missing_methods: BTreeSet<String>,
     /// The error after which the node has stopped.
     pub failure: Option<String>,
 }
@@ -266,7 +272,7 @@ pub struct PeerStatus {
     #[serde(default)]
     pub fenced: bool,
     /// Whether the peer has reported [`Status::is_behind`], or has owed a reply for `request_timeout`.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub(crate) is_behind: bool,
     /// The newest version of the application's commands that the peer can apply. 0 if the peer has not
     /// reported it in this term.

@@ -1,12 +1,13 @@
 //! The traits for storing the log and snapshots.
 
-use std::{io, path::PathBuf, time::Duration};
+use std::{error::Error, future::ready, io, path::PathBuf, pin::Pin, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 
 use crate::{
     entry::{Entries, LogState, LogWrite, SnapshotMeta, SnapshotView},
+    status::missing::Method,
     types::{GroupId, LogId, LogIndex, NodeId},
 };
 
@@ -76,11 +77,13 @@ pub trait LogStorage: Send + 'static {
     /// another one should forward the call.
     async fn record_applied(&mut self, last: LogId) {
         let _ = last;
+        Method::RecordApplied.is_default();
     }
 
     /// Returns the entry from [`LogStorage::record_applied`], or [`LogId::ZERO`] if there is none. The node
     /// calls this method once, after `recover`. A storage that wraps another one should forward the call.
     async fn last_applied(&mut self) -> LogId {
+        Method::LastApplied.is_default();
         LogId::ZERO
     }
 
@@ -97,6 +100,7 @@ pub trait LogStorage: Send + 'static {
     /// Returns the bytes from [`LogStorage::record_handover`], or none. The node calls this method once,
     /// after `recover`. A storage that wraps another one should forward the call.
     async fn last_handover(&mut self) -> Vec<u8> {
+        Method::LastHandover.is_default();
         Vec::new()
     }
 
@@ -109,11 +113,22 @@ pub trait LogStorage: Send + 'static {
     /// Does a step of `raftctl purge`, and returns whether the node must repeat it. A storage that wraps
     /// another one should forward the call. Default: [`Erasure::Finish`] fails with
     /// [`StorageError::Contract`], because the purged entries may still be somewhere.
-    async fn erase(&mut self, step: Erasure) -> Result<bool, StorageError> {
-        match step {
+    ///
+    /// Implement it as `async fn erase(&mut self, step: Erasure) -> Result<bool, StorageError>`.
+    // The signature is spelled out, so that the node finds the default without polling the future.
+    fn erase<'life0, 'async_trait>(
+        &'life0 mut self,
+        step: Erasure,
+    ) -> Pin<Box<dyn Future<Output = Result<bool, StorageError>> + Send + 'async_trait>>
+    where
+        'life0: 'async_trait,
+        Self: 'async_trait,
+    {
+        Method::LogErase.is_default();
+        Box::pin(ready(match step {
             Erasure::Begin => Ok(false),
             Erasure::Finish => Err(StorageError::Contract("`LogStorage::erase` is not implemented".into())),
-        }
+        }))
     }
 }
 
@@ -200,6 +215,23 @@ pub trait SnapshotStorage: Send + Sync + 'static {
     fn scrubber(&self) -> Option<Box<dyn Scrubber>> {
         None
     }
+
+    /// Removes the remains of deleted snapshots, for example from the free pages of a database. `raftctl
+    /// purge` calls this after `retain`. A storage that wraps another one should forward the call. Default:
+    /// does nothing, and the purge warns.
+    ///
+    /// Implement it as `async fn erase(&self) -> Result<(), StorageError>`. An error fails only the purge.
+    // See `LogStorage::erase` for the signature.
+    fn erase<'life0, 'async_trait>(
+        &'life0 self,
+    ) -> Pin<Box<dyn Future<Output = Result<(), StorageError>> + Send + 'async_trait>>
+    where
+        'life0: 'async_trait,
+        Self: 'async_trait,
+    {
+        Method::SnapshotErase.is_default();
+        Box::pin(ready(Ok(())))
+    }
 }
 
 /// Checks a storage while the node uses it, to find problems before the node needs the data.
@@ -260,6 +292,7 @@ pub trait GroupStorage: Send + Sync + 'static {
     /// Returns the groups that have data, even if they no longer run here. A purge needs this. Default:
     /// fails.
     fn stored_groups(&self) -> Result<Vec<GroupId>, StorageError> {
+        Method::StoredGroups.is_default();
         Err(StorageError::Contract("`GroupStorage::stored_groups` is not implemented".into()))
     }
 
@@ -268,12 +301,14 @@ pub trait GroupStorage: Send + Sync + 'static {
     /// each change of the shard map. It must not block. Default: does nothing.
     fn protect_replicas(&self, unused: &[GroupId]) {
         let _ = unused;
+        Method::ProtectReplicas.is_default();
     }
 
     /// If a group that has failed to start has damage that `repair` removes, returns what the node needs to
     /// find a leader. Changes nothing. Default: `None`, so the node stops.
     fn damage(&self, group: GroupId) -> Option<GroupDamage> {
         let _ = group;
+        Method::Damage.is_default();
         None
     }
 
@@ -364,6 +399,12 @@ impl StorageError {
     pub fn no_space(operation: &'static str, path: impl Into<PathBuf>, source: io::Error) -> StorageError {
         let source = io::Error::new(source.kind(), NoSpace(source));
         StorageError::Io { operation, path: path.into(), source }
+    }
+
+    /// Returns a [`StorageError::Io`] for the error of a storage engine, such as a database.
+    pub fn engine(error: impl Into<Box<dyn Error + Send + Sync>>) -> StorageError {
+        let source = io::Error::other(error);
+        StorageError::Io { operation: "use", path: "the storage engine".into(), source }
     }
 
     /// Returns whether this error comes from [`StorageError::no_space`].

@@ -4,14 +4,18 @@
 //! requests and replies alike, and B sends its messages to A on another. A transport does not need to know
 //! anything about Raft.
 
-use std::task::{Context, Poll};
+use std::{
+    future::ready,
+    pin::Pin,
+    task::{Context, Poll},
+};
 
 use async_trait::async_trait;
 
 use crate::{
     error::wording::says_not_a_member,
     message::Envelope,
-    status::Evidence,
+    status::{Evidence, missing::Method},
     types::{GroupId, NodeId},
 };
 
@@ -55,10 +59,23 @@ pub trait Transport: Send + Sync + 'static {
     /// Requests the current status of all groups of `peer`, as its [`Inbox::evidence`] returns it. With
     /// `self_repair`, a node calls this before it drops data or restores a backup. It may not run yet.
     ///
-    /// The default implementation fails, so such a repair waits for an operator.
-    async fn evidence(&self, peer: NodeId, address: &str) -> Result<Evidence, TransportError> {
+    /// The default implementation fails, so such a repair waits for an operator. A `Service` asks over HTTP
+    /// instead. Implement it as
+    /// `async fn evidence(&self, peer: NodeId, address: &str) -> Result<Evidence, TransportError>`.
+    // The signature is spelled out, so that the node finds the default without polling the future.
+    fn evidence<'life0, 'life1, 'async_trait>(
+        &'life0 self,
+        peer: NodeId,
+        address: &'life1 str,
+    ) -> Pin<Box<dyn Future<Output = Result<Evidence, TransportError>> + Send + 'async_trait>>
+    where
+        'life0: 'async_trait,
+        'life1: 'async_trait,
+        Self: 'async_trait,
+    {
+        Method::Evidence.is_default();
         let source = NO_EVIDENCE.into();
-        Err(TransportError::Unreachable { peer, address: address.to_owned(), source })
+        Box::pin(ready(Err(TransportError::Unreachable { peer, address: address.to_owned(), source })))
     }
 }
 
@@ -66,7 +83,9 @@ const NO_EVIDENCE: &str = "the transport does not implement `Transport::evidence
 
 impl TransportError {
     /// Recognizes the default of [`Transport::evidence`]. An application's wrapper may keep only its text.
-    pub(crate) fn is_unsupported(&self) -> bool {
+    /// This is public only for `raft-net-http`.
+    #[doc(hidden)]
+    pub fn is_unsupported(&self) -> bool {
         self.to_string().contains(NO_EVIDENCE)
     }
 
@@ -90,6 +109,7 @@ pub trait PeerLink: Send {
     /// when the next `send` fails, or after an election timeout.
     fn poll_closed(&mut self, task: &mut Context<'_>) -> Poll<TransportError> {
         let _ = task;
+        Method::PollClosed.is_default();
         Poll::Pending
     }
 
@@ -101,6 +121,7 @@ pub trait PeerLink: Send {
     /// Returns the [`Inbox::disk`] of the process that has accepted this connection. Without it, the node
     /// tells two processes with one id apart only by the addresses that they announce.
     fn disk(&self) -> Option<(GroupId, u64)> {
+        Method::Disk.is_default();
         None
     }
 }

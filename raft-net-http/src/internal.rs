@@ -19,6 +19,7 @@ pub use crate::{
         failure::Refusal,
         head::{get_or_head, head_of_stream},
     },
+    peer::{beside_http::BesideHttp, http_addresses::HttpAddresses},
     server::{
         Embedded, OtherServer,
         guard::{

@@ -74,7 +74,11 @@ pub use self::{
 use crate::{
     FrameLimits, HttpTransport, RequestGuard, Tls, Tokens,
     backups::{fetch::as_url, init::InitSettings},
-    peer::join::Join,
+    peer::{
+        beside_http::BesideHttp,
+        http_addresses::{HttpAddresses, HttpSettings},
+        join::Join,
+    },
     run::Listen,
 };
 
@@ -350,6 +354,27 @@ impl Settings {
         }
     }
 
+    /// Lets the repairs of a node work, whether or not its `own` transport carries evidence. This is public
+    /// only for `raft-service`.
+    #[doc(hidden)]
+    pub fn beside_http(
+        &self,
+        own: Arc<dyn raft_actor::transport::Transport>,
+        found: HttpAddresses,
+    ) -> BesideHttp {
+        BesideHttp { own, http: self.transport(), settings: self.http_settings(), found }
+    }
+
+    fn http_settings(&self) -> HttpSettings {
+        let client_addresses = self.client_addresses.clone().into_iter();
+        HttpSettings {
+            node: self.node_id,
+            listens_on: self.peer_address.as_ref().unwrap_or(&self.address).clone(),
+            members: self.members.clone(),
+            client_addresses: client_addresses.filter(|_| self.peer_address.is_none()).collect(),
+        }
+    }
+
     /// Returns the survey of `members` that `SelfRepair` of `raft-storage-file` needs. Only nodes with the
     /// admin routes respond to it.
     pub fn survey(&self, runtime: impl Runtime) -> Survey {
@@ -390,6 +415,7 @@ impl From<&Settings> for Listen {
         }
         listen.next_start = Some(Arc::new(next_start::Started::with(settings)));
         listen.restores = settings.restore.is_some() && !settings.join && !settings.raft.drill;
+        listen.http = Some(settings.http_settings());
         listen.drill_alarm = settings.drill_alarm();
         listen.init = Some(InitSettings {
             members: settings.initial_members().map_err(|error| error.to_string()),

@@ -194,6 +194,11 @@ impl SnapshotStorage for FileSnapshots {
         self.work(move |folder| folder.retain(&ids)).await
     }
 
+    /// `retain` has deleted whole files.
+    async fn erase(&self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
     fn scrubber(&self) -> Option<Box<dyn Scrubber>> {
         Some(Box::new(SnapshotScrubber::new(self.0.clone())))
     }

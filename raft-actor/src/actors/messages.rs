@@ -30,9 +30,8 @@ use crate::{
     runtime::{Slot, Watch, mailbox::Addr},
     state_machine::DatabaseMonitor,
     state_machine::SharedMonitor,
-    status::{StateDigest, Status},
-    storage::Erasure,
-    storage::Findings,
+    status::{StateDigest, Status, missing::MissingMethods},
+    storage::{Erasure, Findings, StorageError},
     types::{ClusterTime, LogId, LogIndex, NodeId, SenderIdentity, Term, Time},
 };
 
@@ -357,6 +356,8 @@ pub(crate) enum ToSnapshotter {
     Finish(SnapshotMeta),
     /// Delete all snapshots except the newest one and these.
     Retain(Vec<u64>),
+    /// Remove the remains of deleted snapshots.
+    Erase(Arc<MissingMethods>, oneshot::Sender<Result<(), StorageError>>),
     Stop,
 }
 

@@ -79,6 +79,9 @@ impl Snapshotter {
                 self.consensus.send(Input::SnapshotReceived { id: snapshot.id }.into());
             }
             ToSnapshotter::Retain(ids) => self.storage.retain(&ids).await?,
+            ToSnapshotter::Erase(missing, reply) => {
+                drop(reply.send(missing.watch(|| self.storage.erase()).await));
+            }
             ToSnapshotter::Stop => context.stop(),
         }
         Ok(())

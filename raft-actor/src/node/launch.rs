@@ -11,6 +11,7 @@ use super::{
     archive::ArchiveSignals,
     creation::Founder,
     database::watch_database,
+    probed::probed,
     restore::{ExistingCluster, FirstState, Restoration},
     running_groups::RunningGroups,
     scrub::scrub,
@@ -43,7 +44,8 @@ use crate::{
     },
     shutdown::{ActorGuard, ShutdownState},
     state_machine::{DeadlineMeter, MachineType, SharedMonitor, build_id},
-    storage::{LogStorage, SnapshotStorage},
+    status::missing::{Method, MissingMethods},
+    storage::{Erasure, LogStorage, SnapshotStorage},
     transport::Transport,
     types::{GroupId, HardState, LogId, LogIndex, NodeId, Term},
 };
@@ -85,6 +87,7 @@ pub(super) struct Parts {
     pub(super) process_address: Option<String>,
     pub(super) backup: Option<PathBuf>,
     pub(super) first_state: Option<FirstState>,
+    missing: Arc<MissingMethods>,
 }
 
 /// The state machine after its recovery. [`Recovered`] describes the fields.
@@ -116,16 +119,16 @@ impl Parts {
     ) -> Result<Node<Untyped>, StartError> {
         self.config.validate()?;
         let reservation = self.groups.clone().map(|groups| groups.reserve(self.group)).transpose()?;
-        let mut storage = self.storage.take().ok_or(StartError::Missing { part: "storage" })?;
-        let transport = self.transport.take().ok_or(StartError::Missing { part: "transport" })?;
+        let (mut storage, transport) = self.take_parts()?;
         let &MachineType { is_witness, application_part, .. } = state_machine.machine_type();
         let runtime = self.runtime.take().map_or_else(default_runtime, Ok)?;
         let (snapshots, repairs) = (self.snapshots.clone(), self.config.self_repair);
         let cluster = self.existing_cluster(&transport, &runtime);
         let restoration = self.restoration(&*state_machine, cluster.clone());
         let recovered =
-            recover(&mut *storage, snapshots.as_deref(), state_machine, restoration, repairs, &*runtime)
-                .await?;
+            recover(&mut *storage, snapshots.as_deref(), state_machine, restoration, repairs, &*runtime);
+        let recovered = self.missing.watch(|| recovered).await?;
+        self.missing.add_if(recovered.log.incarnation == 0, Method::Incarnation);
         let Recovered {
             state_machine, log: mut state, snapshot, contained, is_durable, has_lost_state, ..
         } = recovered;
@@ -151,7 +154,8 @@ impl Parts {
         if self.id == NodeId(0) {
             return Err(StartError::Membership(MembershipError::ZeroNodeId));
         }
-        let (id, config, handover) = (self.id, self.config.clone(), storage.last_handover().await);
+        let (id, config) = (self.id, self.config.clone());
+        let handover = self.missing.watch(|| storage.last_handover()).await;
         let mut raft = Raft::new(id, &config, runtime.random(), runtime.now(), state, Membership::default())
             .guarding_bootstrap()
             .with_election_timer();
@@ -186,6 +190,20 @@ impl Parts {
             cluster.watch(&node, backup);
         }
         Ok(node)
+    }
+
+    /// Returns the log and the transport, and finds the missing methods that a start does not call.
+    fn take_parts(&mut self) -> Result<(Box<dyn LogStorage>, Arc<dyn Transport>), StartError> {
+        let mut storage = self.storage.take().ok_or(StartError::Missing { part: "storage" })?;
+        let mut transport = self.transport.take().ok_or(StartError::Missing { part: "transport" })?;
+        match &self.groups {
+            Some(groups) => self.missing = groups.missing.clone(),
+            None => transport = probed(transport, &self.missing),
+        }
+        // A future that nobody polls erases nothing.
+        let snapshots = self.snapshots.as_ref();
+        self.missing.probe(|| drop((storage.erase(Erasure::Begin), snapshots.map(|it| it.erase()))));
+        Ok((storage, transport))
     }
 
     fn log_start(&self, raft: &Raft, has_lost_state: bool) {
@@ -344,6 +362,7 @@ impl Parts {
             group,
             consensus: consensus.clone(),
             shutdown: shutdown.clone(),
+            missing: self.missing,
         });
 
         starter.start_scrubs(&*storage, self.snapshots.as_deref(), self.groups.as_ref(), &config);
@@ -368,7 +387,7 @@ impl Parts {
         let start_replicator = starter.clone().replicators(id, transport, is_alone);
         let addresses = (self.members.into_iter().collect(), self.process_address);
         let peers = Peers::new(start_replicator, addresses, expected_peers.clone(), &raft, &config);
-        let (to_log, to_applier) = (log_store.clone(), applier.clone());
+        let (to_log, to_applier, erasures) = (log_store.clone(), applier.clone(), snapshotter.clone());
         let actors = Actors { election_timer, log_store: to_log, applier: to_applier, begun, snapshotter };
         let (core, permits, run) = ((raft, machine_type), write_permits.clone(), runtime.random() as u32);
         let actor = Consensus::new(core, config.clone(), actors, peers, shutdown.clone(), permits, run);
@@ -390,6 +409,8 @@ impl Parts {
             consensus,
             applier,
             log_store,
+            snapshotter: erasures,
+            missing: starter.missing.clone(),
             has_database: database.is_some(),
             write_permits,
             read_permits,
@@ -432,6 +453,7 @@ struct ActorStarter {
     group: GroupId,
     consensus: Addr<ToConsensus>,
     shutdown: Arc<ShutdownState>,
+    missing: Arc<MissingMethods>,
 }
 
 impl ActorStarter {
@@ -464,8 +486,10 @@ impl ActorStarter {
         config: &Config,
     ) {
         let log = log.scrubber().map(|scrubber| (Scrubbed::Log, scrubber));
-        let snapshots = snapshots.and_then(|it| Some((Scrubbed::Snapshots, it.scrubber()?)));
-        for scrubber in log.into_iter().chain(snapshots) {
+        let snapshots = snapshots.map(|it| Some((Scrubbed::Snapshots, it.scrubber()?)));
+        self.missing.add_if(log.is_none(), Method::LogScrubber);
+        self.missing.add_if(matches!(snapshots, Some(None)), Method::SnapshotScrubber);
+        for scrubber in log.into_iter().chain(snapshots.flatten()) {
             let (rate, groups) = (config.scrub_bytes_per_second, groups.cloned());
             let task = scrub(self.runtime.clone(), scrubber, rate, groups, self.consensus.clone());
             self.runtime.spawn("scrub", Affinity::Group(self.group), Box::pin(task));

@@ -79,7 +79,7 @@ impl<S: BatchStateMachine> Node<S> {
 
     fn start_delivery(&self, delivery: Delivery) {
         let (name, delivery) = (delivery.name, self.0.claim_outbox(delivery));
-        self.0.runtime.spawn_apart(name, delivery.run(&self.cast()));
+        self.0.missing.probe(|| self.0.runtime.spawn_apart(name, delivery.run(&self.cast())));
     }
 }
 

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 
 use super::{AnyNode, Node, Untyped};
 use crate::{
-    actors::messages::{ToApplier, ToLogStore},
+    actors::messages::{ToApplier, ToLogStore, ToSnapshotter},
     core::Input,
     error::SnapshotError,
     runtime::{BoxFuture, Runtime as _, sleep},
@@ -59,7 +59,13 @@ pub(super) fn purge_log(node: Node<Untyped>) -> BoxFuture<'static, Result<LogInd
 /// Deletes the files that still contain purged entries, and the copies of the feed.
 pub(super) fn erase_purged(node: Node<Untyped>) -> BoxFuture<'static, Result<(), String>> {
     node.0.feeds.purge();
-    Box::pin(async move { erase(&node, Erasure::Finish).await })
+    Box::pin(async move {
+        erase(&node, Erasure::Finish).await?;
+        let Some(snapshotter) = &node.0.snapshotter else { return Ok(()) };
+        let (reply, result) = oneshot::channel();
+        snapshotter.send(ToSnapshotter::Erase(node.0.missing.clone(), reply));
+        result.await.map_err(|_| STOPPED)?.map_err(|error| format!("cannot erase old snapshots: {error}"))
+    })
 }
 
 impl<S: BatchStateMachine> Node<S> {

@@ -17,7 +17,7 @@ use crate::{
     message::Envelope,
     runtime::{BoxFuture, Shares, Slots, Watch},
     state_machine::BatchStateMachine,
-    status::Evidence,
+    status::{Evidence, missing::MissingMethods},
     transport::Inbox,
     types::{GroupId, NodeId, Role},
 };
@@ -57,6 +57,7 @@ pub(crate) struct RunningGroups {
     pub(crate) permits: OnceLock<(Arc<Shares>, Arc<Shares>)>,
     pub(super) snapshot_limits: Arc<SnapshotLimits>,
     pub(super) scrub_slots: Slots,
+    pub(crate) missing: Arc<MissingMethods>,
     pub(crate) extension: Watch<Option<Arc<dyn Extension>>>,
 }
 
@@ -68,6 +69,7 @@ impl RunningGroups {
             permits: OnceLock::new(),
             snapshot_limits: Arc::new(SnapshotLimits::new()),
             scrub_slots: Slots::new(SCRUBS_MAX, SCRUB_STALL_MAX),
+            missing: Arc::default(),
             extension: Watch::default(),
         }
     }

@@ -297,9 +297,13 @@ impl Responses {
         if self.nodes.is_empty() && self.errors.is_empty() {
             return "it knows no quorum of other voters; if there is one, list it in `members`".to_owned();
         }
+        format!("no quorum of other voters follows one{}", self.describe_errors())
+    }
+
+    /// Returns why the silent nodes have not responded, each after a semicolon.
+    pub(crate) fn describe_errors(&self) -> String {
         let errors = self.errors.iter().filter(|(node, _)| self.nodes.iter().all(|it| it.0 != **node));
-        let text = "no quorum of other voters follows one".to_owned();
-        errors.fold(text, |text, (_, error)| format!("{text}; {error}"))
+        errors.map(|(_, error)| format!("; {error}")).collect()
     }
 }
 

@@ -26,7 +26,10 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use crate::types::{GroupId, Time};
+use crate::{
+    status::missing::Method,
+    types::{GroupId, Time},
+};
 
 #[cfg(feature = "actix")]
 pub use self::actix::ActixRuntime;
@@ -79,6 +82,7 @@ pub trait Runtime: Send + Sync + 'static {
     /// Default: [`Runtime::spawn`], so that a blocking task stalls the actors. Implement this method in your
     /// own runtime, and forward it in a wrapper.
     fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) {
+        Method::SpawnApart.is_default();
         self.spawn(name, Affinity::Any, task);
     }
 

@@ -10,7 +10,7 @@ use crate::{
     groups::Groups,
     node::{AnyNode, Responses},
     runtime::{on_worker, sleep},
-    status::{Evidence, Status},
+    status::{Evidence, Status, missing::Method},
     storage::GroupStorage,
     types::{GroupId, NodeId, Role},
 };
@@ -19,7 +19,15 @@ const CHECK_EVERY: Duration = Duration::from_millis(500);
 
 /// Returns false if the storage can't tell.
 pub(super) async fn lacks_data_groups(groups: &Groups, storage: Arc<dyn GroupStorage>) -> bool {
-    let stored = on_worker(groups.runtime(), "storage", move || storage.stored_groups()).await;
+    let missing = groups.missing().clone();
+    let stored = move || {
+        // A storage that protects replicas may need to read its files for this.
+        if missing.names().contains(Method::ProtectReplicas.name()) {
+            missing.probe(|| storage.damage(MAP_GROUP));
+        }
+        missing.probe(|| storage.stored_groups())
+    };
+    let stored = on_worker(groups.runtime(), "storage", stored).await;
     stored.and_then(Result::ok).is_some_and(|stored| stored.iter().all(|group| *group == MAP_GROUP))
 }
 
@@ -43,7 +51,8 @@ pub(super) async fn allow_repairs(router: Arc<Router>) {
             if reported.insert(node) {
                 let action = format!(
                     "does not repair node {node} yet, because group {group} has no leader and may need its \
-                     volume"
+                     volume{}",
+                    others.describe_errors()
                 );
                 tracing::warn!(node = %router.groups.id(), "self-repair: this node {action}");
                 router.map_node.publish_self_repair(action);

@@ -425,7 +425,7 @@ impl Parts {
     async fn start_tasks(self, application: &'static dyn Application) -> Result<Arc<Router>, StartError> {
         let Parts { groups, storage, config, initial_groups, shards, joins, backup } = self;
         if config.self_repair {
-            storage.protect_replicas(&[]);
+            groups.missing().probe(|| storage.protect_replicas(&[]));
         }
         let open = || with_storage(&groups, storage.clone(), MAP_GROUP, MapMachine::default());
         let mut builder = match open().await {

@@ -1,6 +1,9 @@
 //! The input of the health model: what one process reports about itself.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -8,6 +11,9 @@ use super::Status;
 use crate::types::{GroupId, LogIndex, NodeId, ShardId};
 
 /// What one process reports about itself. See [`Health::of`](super::Health::of).
+///
+/// Every serde format can carry it between nodes of one release. Releases add fields, so send
+/// [`Evidence::to_bytes`] in a format without field names, such as postcard or bincode.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Evidence {
@@ -20,7 +26,7 @@ pub struct Evidence {
     #[serde(skip)]
     pub omits_groups: bool,
     /// Whether a sharded node has started without the files of any data group, and has no shard map yet.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub(crate) lacks_data_groups: bool,
     /// Whether a sharded node has the files of data groups, and has not tried to start all of them yet. This
     /// is public only for `raft-net-http`.
@@ -29,16 +35,16 @@ pub struct Evidence {
     pub is_starting_groups: bool,
     /// The shards of this process's groups that need a backup, because no group has them. This happens only
     /// after a group has lost committed entries.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    #[serde(default)]
     pub missing_shards: BTreeSet<ShardId>,
     /// The other shards of each group that its replica has not found, for example just after its start.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(default)]
     pub(crate) unconfirmed_shards: BTreeMap<GroupId, BTreeSet<ShardId>>,
     /// Problems outside of Raft.
     pub alarms: Vec<Alarm>,
     /// Risks that an operator may have chosen, so the cluster stays healthy. Each has a name and a message,
     /// as an [`Alarm`] has.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(default)]
     pub notices: BTreeMap<String, String>,
     /// The [`FRAMEWORK_VERSION`](crate::FRAMEWORK_VERSION) of the process. The routes for operators set it
     /// since 0.1.3.
@@ -46,18 +52,18 @@ pub struct Evidence {
     pub framework_version: Option<String>,
     /// The wall clock of the process, in milliseconds since 1970. This is public only for `raft-actor-admin`.
     #[doc(hidden)]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub unix_ms: Option<u64>,
     /// Identifies the executable of the process. This is public only for `raft-actor-admin`.
     #[doc(hidden)]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub build: Option<String>,
     /// The settings that need the same value on every node. This is public only for our other crates.
     #[doc(hidden)]
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(default)]
     pub settings: BTreeMap<String, String>,
     /// `None` unless the process [archives its log](crate::Config::log_archive).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub archive: Option<ArchiveStatus>,
 }
 
@@ -76,6 +82,20 @@ pub struct ArchiveStatus {
 }
 
 impl Evidence {
+    /// Encodes the evidence for a transport. Older and newer releases can decode it.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("JSON can encode the framework's own types")
+    }
+
+    /// Decodes the result of [`Evidence::to_bytes`].
+    ///
+    /// # Errors
+    ///
+    /// The bytes are no evidence.
+    pub fn from_bytes(bytes: &[u8]) -> io::Result<Evidence> {
+        Ok(serde_json::from_slice(bytes)?)
+    }
+
     /// Returns whether the process runs with [`Config::drill`](crate::Config::drill).
     pub fn is_drill(&self) -> bool {
         self.groups.values().any(|status| status.is_drill)
@@ -103,7 +123,7 @@ pub struct ShardLayout {
     #[serde(default)]
     pub awaiting_backup: BTreeSet<ShardId>,
     /// The next group of each moving shard.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(default)]
     pub moving_to: BTreeMap<ShardId, GroupId>,
 }
 

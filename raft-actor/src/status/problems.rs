@@ -65,6 +65,9 @@ problems! {
     WriteIsRepeated "write_is_repeated",
     InitialStateChanged "initial_state_changed",
     TablesAreUnlisted "tables_are_unlisted",
+    MethodsAreMissing "methods_are_missing",
+    FilesAreUnrepaired "files_are_unrepaired",
+    FilesAreReplaced "files_are_replaced",
     // Findings of the health report.
     NoQuorum "no_quorum",
     TooFewVoters "too_few_voters",

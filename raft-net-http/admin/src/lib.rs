@@ -123,7 +123,9 @@ impl Admin {
     /// continues a sentence about the node, like the result of `raft_storage_file::repair::self_repair`.
     ///
     /// Every event stream that opens later has them after the node's first status, with sequence number 0.
+    /// Even without an action, this ends the notice that a `Service` with its own storage repairs no files.
     pub fn report_startup_repairs(&self, actions: impl IntoIterator<Item = String>) {
+        self.shared.endpoint.set_notice(raft_actor::internal::ProblemKind::FilesAreUnrepaired, None);
         actions.into_iter().for_each(|action| self.shared.process.add_startup_repair(action));
     }
 

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use futures_util::future::join_all;
 use raft_actor::{
     groups::Groups,
+    internal::missing::Method,
     internal::says_not_a_member,
     status::{Cause, Evidence, GroupHealth, Health, ShardLayout, StateDigest, Status},
     types::{ClusterTime, GroupId, LogId, NodeId},
@@ -51,6 +52,11 @@ pub(crate) struct Survey {
 }
 
 impl Survey {
+    pub(crate) fn lacks(&self, node: NodeId, method: Method) -> bool {
+        let mut statuses = self.evidence.get(&node).into_iter().flat_map(|it| it.groups.values());
+        statuses.any(|status| status.missing_methods.contains(method.name()))
+    }
+
     pub(crate) fn overview(&self) -> Judged<Overview> {
         let mut state = Overview::new(&self.addresses, &self.statuses);
         let report = state.judge(&self.evidence);

@@ -44,7 +44,10 @@ pub(crate) fn purge(operator: &Operator, json: bool, out: &mut dyn Write) -> Res
         true => print_json(&result, out),
         false => {
             let mut nodes = result.purged.iter();
-            nodes.try_for_each(|node| Ok(writeln!(out, "node {node} has purged its files")?))
+            nodes.try_for_each(|node| {
+                let warning = result.warnings.get(node).map(|it| format!(", but {}", printable(it)));
+                Ok(writeln!(out, "node {node} has purged its files{}", warning.unwrap_or_default())?)
+            })
         }
     };
     let failed = result.failed.iter().map(|(node, reason)| {

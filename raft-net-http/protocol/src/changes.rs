@@ -242,6 +242,9 @@ pub struct Purged {
     pub purged: Vec<NodeId>,
     /// The other nodes, and the reasons.
     pub failed: BTreeMap<NodeId, String>,
+    /// The nodes in `purged` whose storage can't erase everything, and what may remain there.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub warnings: BTreeMap<NodeId, String>,
 }
 
 /// A snapshot that a node has taken.

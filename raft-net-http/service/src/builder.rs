@@ -3,7 +3,9 @@
 use std::{
     error::Error,
     future::ready,
+    io,
     process::{self, ExitCode},
+    sync::Arc,
 };
 
 use raft_actor::{
@@ -13,13 +15,14 @@ use raft_actor::{
     runtime::Runtime,
     state_machine::Codec,
     storage::{LogStorage, SnapshotStorage, StorageError},
-    transport::Transport,
+    transport::{Inbox, Transport},
 };
 use raft_net_http::{
     Settings, cannot_start,
     run::{EXIT_FAILED, EXIT_PORT_BUSY, EXIT_REFUSED, EarlyExit, exit_on_early_signal},
     settings::{Definition, SettingsError, Values},
 };
+use raft_storage_file::Options;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -28,9 +31,10 @@ use crate::{
     initial_state::InitialState,
     logging,
     offline::{self, program::Program},
+    parts::{self, OnInbox, Parts},
     service::{CustomService, Service},
     storage::{self, Files},
-    witness::serve_witness,
+    witness,
 };
 
 impl<S: StateMachine + Serialize + DeserializeOwned> Service<S> {
@@ -46,7 +50,8 @@ impl<S: StateMachine + Serialize + DeserializeOwned> Service<S> {
     ///
     /// If the node can't start, this function logs the reason and ends the process with the exit code of
     /// [`cannot_start`]. To handle the error yourself, use [`Service::builder`]. A witness has no state, so
-    /// with the setting `witness`, this function [runs the witness](serve_witness) and then ends the process.
+    /// with the setting `witness`, this function [runs the witness](crate::serve_witness) and then ends the
+    /// process.
     pub async fn start(state: S) -> Service<S> {
         Service::builder(state).start_or_exit().await
     }
@@ -95,7 +100,7 @@ fn start_error(error: StartError) -> Box<dyn Error> {
 }
 
 /// A change to the builder of the node. That builder needs the node id, which comes with the settings.
-type Step<M> = Box<dyn FnOnce(NodeBuilder<Sessions<M>>) -> NodeBuilder<Sessions<M>> + Send>;
+type Step<M> = Box<dyn FnOnce(NodeBuilder<Sessions<M>>, &Settings) -> NodeBuilder<Sessions<M>> + Send>;
 
 type CheckInitialState<M> = fn(&Settings, &M) -> Result<InitialState, String>;
 
@@ -120,6 +125,8 @@ pub struct ServiceBuilder<S, M: BatchStateMachine = SerdeMachine<S>> {
     settings: Option<Settings>,
     defaults: ChosenDefaults,
     steps: Vec<Step<M>>,
+    parts: Parts,
+    on_inbox: Option<OnInbox>,
     has_storage: bool,
     has_snapshots: bool,
     files: Files,
@@ -143,6 +150,8 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
             settings: None,
             defaults: ChosenDefaults::default(),
             steps: Vec::new(),
+            parts: Parts::default(),
+            on_inbox: None,
             has_storage: false,
             has_snapshots: false,
             early_exit: None,
@@ -259,6 +268,13 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         (self, settings)
     }
 
+    /// Sets the options of the default log. Unlike with [`storage`](ServiceBuilder::storage), the node still
+    /// checks and repairs its files.
+    pub fn log_options(mut self, options: Options) -> ServiceBuilder<S, M> {
+        self.parts.log_options = options;
+        self
+    }
+
     /// Sets the storage for the log. Default: files in the directory `raft` of the data directory.
     pub fn storage(mut self, storage: impl LogStorage) -> ServiceBuilder<S, M> {
         self.has_storage = true;
@@ -271,16 +287,32 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         self.configure(|node| node.snapshots(snapshots))
     }
 
-    /// Sets the transport for Raft messages. Deliver incoming messages to [`Node::inbox`]. The admin routes
-    /// still reach the other nodes over HTTP. Default: [`Settings::transport`].
+    /// Sets the transport for Raft messages. Receive them with [`on_inbox`](ServiceBuilder::on_inbox). The
+    /// admin routes still reach the other nodes over HTTP. Default: [`Settings::transport`].
     pub fn transport(mut self, transport: impl Transport) -> ServiceBuilder<S, M> {
-        self.steps.push(Box::new(|node| node.transport(transport)));
+        let own = self.parts.transport.insert(Arc::new(transport)).clone();
+        let found = self.parts.http_addresses.clone();
+        self.steps.push(Box::new(|node, settings| node.transport(settings.beside_http(own, found))));
+        self
+    }
+
+    /// Calls `listen` once the node has started. Start the server of your transport there, and deliver its
+    /// messages to the inbox. An error fails the start.
+    ///
+    /// With this, the witness of [`start_or_exit`](ServiceBuilder::start_or_exit) also uses your transport
+    /// and your runtime. It always keeps its log in the default files.
+    pub fn on_inbox(
+        mut self,
+        listen: impl FnOnce(&Settings, Arc<dyn Inbox>) -> io::Result<()> + Send + 'static,
+    ) -> ServiceBuilder<S, M> {
+        self.on_inbox = Some(Box::new(listen));
         self
     }
 
     /// Sets the runtime of the actors. Default: an actix arbiter with its own thread.
     pub fn runtime(mut self, runtime: impl Runtime) -> ServiceBuilder<S, M> {
-        self.steps.push(Box::new(|node| node.runtime(runtime)));
+        let runtime = self.parts.runtime.insert(Arc::new(runtime)).clone();
+        self.steps.push(Box::new(|node, _| node.runtime(runtime)));
         self
     }
 
@@ -292,7 +324,7 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         change: impl FnOnce(NodeBuilder<Sessions<M>>) -> NodeBuilder<Sessions<M>> + Send + 'static,
     ) -> ServiceBuilder<S, M> {
         self.files = Files::Log;
-        self.steps.push(Box::new(change));
+        self.steps.push(Box::new(|node, _| change(node)));
         self
     }
 
@@ -320,12 +352,12 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         }
         let mut repairs = Vec::new();
         if !self.has_storage {
-            repairs.extend(storage::repair(&settings, self.files).await?);
+            repairs.extend(storage::repair(&settings, &self.parts, self.files).await?);
         }
         let machine = match self.machine {
             Machine::Ready(machine) => Ok(machine),
             Machine::OnDisk(open) => match open(&settings, None) {
-                Err(error) => storage::await_leader(&settings, error)
+                Err(error) => storage::await_leader(&settings, &self.parts, error)
                     .await
                     .and_then(|()| open(&settings, Some(&mut repairs))),
                 opened => opened,
@@ -339,14 +371,18 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
             .configure(Node::builder(settings.node_id, Sessions::new(machine)))?
             .transport(settings.transport().with_sharding(false));
         if !self.has_storage {
-            builder = builder.storage(storage::open_log(&settings)?);
+            builder = builder.storage(storage::open_log(&settings, &self.parts)?);
         }
         if !self.has_snapshots {
             builder = builder.snapshots(storage::open_snapshots(&settings)?);
         }
-        let node = self.steps.into_iter().fold(builder, |builder, step| step(builder)).start().await;
-        let node = node.map_err(start_error)?;
-        let mut service = Service::new(node, self.state, settings);
+        let builder = self.steps.into_iter().fold(builder, |builder, step| step(builder, &settings));
+        let node = builder.start().await.map_err(start_error)?;
+        if let Err(error) = parts::listen(self.on_inbox, &settings, node.inbox()) {
+            node.shutdown().await;
+            return Err(error.into());
+        }
+        let mut service = Service::new(node, self.state, settings, self.parts.http_addresses);
         if let Some(database) = database {
             form::record_store(&service.settings().data);
             let alarm = |message: String| ProblemKind::NoSpaceForCopy.alarm(message);
@@ -355,6 +391,11 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         let endpoint = service.server.endpoint.clone();
         self.defaults.warn_if_ignored(&endpoint, service.node().config());
         unlisted.inspect(|message| endpoint.warn(ProblemKind::TablesAreUnlisted, message));
+        service.admin().report_startup_repairs(repairs);
+        if self.has_storage || self.has_snapshots {
+            let checks_state = self.initial_state.is_some();
+            parts::report_own_storage(&endpoint, service.settings(), self.has_storage, checks_state);
+        }
         match initial_state {
             // A new replica would replay the log with the new capacity. A snapshot has the stored one.
             Some(state) if has_store && state.has_changed() => {
@@ -362,7 +403,6 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
             }
             state => state.into_iter().for_each(|state| state.record(&endpoint)),
         }
-        service.admin().report_startup_repairs(repairs);
         Ok(service)
     }
 
@@ -371,13 +411,16 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
     pub async fn start_or_exit(self) -> Service<S, M> {
         let (builder, settings) = self.take_settings();
         if settings.witness {
-            if !builder.steps.is_empty() {
+            let mut parts = builder.parts;
+            if builder.on_inbox.is_none() && !builder.steps.is_empty() {
                 logging::start();
                 tracing::warn!(
-                    "a witness ignores the builder's parts, and uses the default storage and transport"
+                    "a witness ignores the builder's parts, and uses the default storage and transport; for \
+                     your own transport, call `on_inbox`"
                 );
+                (parts.transport, parts.runtime) = (None, None);
             }
-            exit(serve_witness(&settings).await);
+            exit(witness::serve_boxed(&settings, parts, builder.on_inbox).await);
         }
         builder.settings(settings).start().await.unwrap_or_else(|error| exit(cannot_start(error)))
     }

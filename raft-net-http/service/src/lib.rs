@@ -22,6 +22,7 @@ mod malformed_header;
 mod offline;
 #[cfg(feature = "openapi")]
 mod openapi;
+mod parts;
 mod server;
 mod server_parts;
 mod service;

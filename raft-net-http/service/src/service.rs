@@ -8,7 +8,11 @@ use raft_actor::{
 };
 use raft_actor_admin::{Admin, prometheus_client::registry::Registry};
 use raft_actor_client::error::Done;
-use raft_net_http::{Api, Endpoint, Settings, api::submit_in, internal::submit_keyed};
+use raft_net_http::{
+    Api, Endpoint, Settings,
+    api::submit_in,
+    internal::{HttpAddresses, submit_keyed},
+};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -37,9 +41,15 @@ pub struct Service<S, M: BatchStateMachine = SerdeMachine<S>> {
 pub type CustomService<M> = Service<M, M>;
 
 impl<S: 'static, M: BatchStateMachine> Service<S, M> {
-    pub(crate) fn new(node: Node<Sessions<M>>, state: fn(&M) -> &S, settings: Settings) -> Service<S, M> {
-        let endpoint =
-            Endpoint::new(settings.cluster_id, settings.node_id, node.inbox()).with_sharding(false);
+    pub(crate) fn new(
+        node: Node<Sessions<M>>,
+        state: fn(&M) -> &S,
+        settings: Settings,
+        found: HttpAddresses,
+    ) -> Service<S, M> {
+        let endpoint = Endpoint::new(settings.cluster_id, settings.node_id, node.inbox())
+            .with_sharding(false)
+            .with_http_addresses(found);
         let api = routes_of(Api::without_queries(&node, &endpoint), &settings);
         let admin: Admin = Admin::new(&node, &endpoint).with_guard(settings.admin_guard());
         let nodes = Nodes::Single((&node).into());

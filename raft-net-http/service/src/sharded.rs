@@ -10,7 +10,11 @@ use raft_actor::{
 };
 use raft_actor_admin::{Admin, prometheus_client::registry::Registry};
 use raft_actor_client::error::Done;
-use raft_net_http::{Endpoint, Settings, ShardApi, api::submit_sharded, internal::submit_keyed_to_shard};
+use raft_net_http::{
+    Endpoint, Settings, ShardApi,
+    api::submit_sharded,
+    internal::{HttpAddresses, submit_keyed_to_shard},
+};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -40,9 +44,15 @@ pub struct ShardedService<S, M: Sharded = SerdeMachine<S>> {
 pub type CustomShardedService<M> = ShardedService<M, M>;
 
 impl<S: 'static, M: Sharded> ShardedService<S, M> {
-    pub(crate) fn new(node: ShardedNode<M>, groups: Groups, settings: Settings) -> ShardedService<S, M> {
-        let endpoint: Endpoint =
-            Endpoint::new(settings.cluster_id, settings.node_id, groups.inbox()).with_sharding(true);
+    pub(crate) fn new(
+        node: ShardedNode<M>,
+        groups: Groups,
+        settings: Settings,
+        found: HttpAddresses,
+    ) -> ShardedService<S, M> {
+        let endpoint: Endpoint = Endpoint::new(settings.cluster_id, settings.node_id, groups.inbox())
+            .with_sharding(true)
+            .with_http_addresses(found);
         let api: ShardApi<M> = ShardApi::new(&node, &endpoint).with_guard(settings.admin_guard());
         let admin: Admin = Admin::for_groups(&groups, &endpoint).with_guard(settings.admin_guard());
         let api: Routes = Arc::new(move |app| api.routes()(app));

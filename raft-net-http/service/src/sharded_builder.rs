@@ -1,19 +1,20 @@
 //! Starts a sharded service from its parts.
 
-use std::{error::Error, marker::PhantomData, num::NonZero, sync::Arc, thread};
+use std::{error::Error, io, marker::PhantomData, num::NonZero, sync::Arc, thread};
 
 use raft_actor::{
     ActixRuntime, Groups, SerdeMachine, Sharded, ShardedNode,
     runtime::{Runtime, SharedRuntime},
     shards::ShardedNodeBuilder,
     storage::GroupStorage,
-    transport::Transport,
+    transport::{Inbox, Transport},
 };
 use raft_net_http::{
     Settings, cannot_start,
     run::{EarlyExit, exit_on_early_signal},
     settings::{Definition, Values},
 };
+use raft_storage_file::Options;
 
 use crate::{
     builder::exit,
@@ -21,6 +22,7 @@ use crate::{
     initial_state::InitialState,
     logging,
     offline::{self, program::Program},
+    parts::{self, OnInbox, Parts},
     sharded::{CustomShardedService, ShardedService},
     storage,
 };
@@ -63,9 +65,6 @@ impl<M: Sharded> CustomShardedService<M> {
     }
 }
 
-/// A transport of any type, which becomes the groups once the settings and the runtime are known.
-type WithTransport = Box<dyn FnOnce(&Settings, SharedRuntime) -> Groups + Send>;
-
 /// A storage of any type, which becomes the builder of the node once the groups exist.
 type WithStorage<M> = Box<dyn FnOnce(&Groups) -> ShardedNodeBuilder<M> + Send>;
 
@@ -77,8 +76,8 @@ pub struct ShardedServiceBuilder<S, M: Sharded = SerdeMachine<S>> {
     shards: u32,
     settings: Option<Settings>,
     defaults: ChosenDefaults,
-    runtime: Option<SharedRuntime>,
-    transport: Option<WithTransport>,
+    parts: Parts,
+    on_inbox: Option<OnInbox>,
     storage: Option<WithStorage<M>>,
     /// Set from the moment that the builder reads the settings of the process.
     early_exit: Option<EarlyExit>,
@@ -92,8 +91,8 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
             shards: SHARDS,
             settings: None,
             defaults: ChosenDefaults::default(),
-            runtime: None,
-            transport: None,
+            parts: Parts::default(),
+            on_inbox: None,
             storage: None,
             early_exit: None,
             state: PhantomData,
@@ -175,24 +174,36 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
         self.defaults.for_program(Program::sharded::<M>())
     }
 
+    /// Does the same as [`ServiceBuilder::log_options`](crate::ServiceBuilder::log_options).
+    pub fn log_options(mut self, options: Options) -> ShardedServiceBuilder<S, M> {
+        self.parts.log_options = options;
+        self
+    }
+
     /// Sets the storage for the logs and snapshots of all groups. Default: files in the data directory.
     pub fn storage(mut self, storage: impl GroupStorage) -> ShardedServiceBuilder<S, M> {
         self.storage = Some(Box::new(move |groups: &Groups| ShardedNode::<M>::builder(groups, storage)));
         self
     }
 
-    /// Sets the transport for Raft messages. Deliver incoming messages to [`Groups::inbox`]. The admin routes
-    /// still reach the other nodes over HTTP. Default: [`Settings::transport`].
+    /// Does the same as [`ServiceBuilder::transport`](crate::ServiceBuilder::transport).
     pub fn transport(mut self, transport: impl Transport) -> ShardedServiceBuilder<S, M> {
-        self.transport = Some(Box::new(move |settings: &Settings, runtime: SharedRuntime| {
-            settings.groups_with(transport, runtime)
-        }));
+        self.parts.transport = Some(Arc::new(transport));
+        self
+    }
+
+    /// Does the same as [`ServiceBuilder::on_inbox`](crate::ServiceBuilder::on_inbox).
+    pub fn on_inbox(
+        mut self,
+        listen: impl FnOnce(&Settings, Arc<dyn Inbox>) -> io::Result<()> + Send + 'static,
+    ) -> ShardedServiceBuilder<S, M> {
+        self.on_inbox = Some(Box::new(listen));
         self
     }
 
     /// Sets the runtime of the actors. Default: one actix arbiter per core, and at most eight.
     pub fn runtime(mut self, runtime: impl Runtime) -> ShardedServiceBuilder<S, M> {
-        self.runtime = Some(Arc::new(runtime));
+        self.parts.runtime = Some(Arc::new(runtime));
         self
     }
 
@@ -211,32 +222,42 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
         let uses_files: bool = self.storage.is_none();
         let settings = self.defaults.complete(self.settings.expect("`read_settings` sets them"));
         logging::start();
-        let runtime: SharedRuntime = match self.runtime {
+        let runtime: SharedRuntime = match self.parts.runtime.clone() {
             Some(runtime) => runtime,
             None => {
                 let cores: usize = thread::available_parallelism().map_or(1, NonZero::get);
                 Arc::new(ActixRuntime::new(cores.min(THREADS_MAX))?)
             }
         };
-        let groups: Groups = match self.transport {
-            Some(with_transport) => with_transport(&settings, runtime),
+        let groups: Groups = match self.parts.own_transport(&settings) {
+            Some(own) => settings.groups_with(own, runtime),
             None => settings.groups_with(settings.transport().with_sharding(true), runtime),
         };
-        let repair =
-            if uses_files { storage::repair(&settings, storage::Files::Shards).await? } else { None };
+        let repair = if uses_files {
+            storage::repair(&settings, &self.parts, storage::Files::Shards).await?
+        } else {
+            None
+        };
         let check = |codec| InitialState::in_memory(&settings, &M::default(), &codec);
         let initial_state = M::CODEC.filter(|_| uses_files).map(check).transpose()?;
         let builder: ShardedNodeBuilder<M> = match self.storage {
             Some(with_storage) => with_storage(&groups),
-            None => ShardedNode::<M>::builder(&groups, storage::group_storage(&settings)?),
+            None => ShardedNode::<M>::builder(&groups, storage::group_storage(&settings, &self.parts)?),
         };
         let builder: ShardedNodeBuilder<M> =
             settings.configure_sharded(builder.initial_groups(self.initial_groups).shards(self.shards))?;
         let node: ShardedNode<M> = builder.start().await?;
-        let service = ShardedService::<S, M>::new(node, groups, settings);
+        if let Err(error) = parts::listen(self.on_inbox, &settings, groups.inbox()) {
+            groups.shutdown().await;
+            return Err(error.into());
+        }
+        let service = ShardedService::<S, M>::new(node, groups, settings, self.parts.http_addresses);
         self.defaults.warn_if_ignored(&service.server.endpoint, &service.settings().raft);
         initial_state.into_iter().for_each(|state| state.record(&service.server.endpoint));
         service.admin().report_startup_repairs(repair);
+        if !uses_files {
+            parts::report_own_storage(&service.server.endpoint, service.settings(), true, M::CODEC.is_some());
+        }
         Ok(service)
     }
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use raft_actor::{
-    GroupId, StateMachineError, TokioRuntime,
+    GroupId, StateMachineError,
     internal::ReplicaContents,
     node::Survey,
     runtime::BoxFuture,
@@ -17,6 +17,8 @@ use raft_net_http::{Settings, settings::SettingsError};
 use raft_storage_file::{
     FileLog, FileSnapshots, Identity, SharedGroupStorage, layout::is_foreign, repair::SelfRepair,
 };
+
+use crate::parts::Parts;
 
 /// The log of the shard map, which every sharded node has.
 const MAP_LOG: &str = "group0/raft";
@@ -63,15 +65,16 @@ pub(crate) enum Files {
 
 /// Repairs the files if `self_repair` is on. Without the box, every application would compile the future
 /// again.
-pub(crate) fn repair(
-    settings: &Settings,
+pub(crate) fn repair<'a>(
+    settings: &'a Settings,
+    parts: &'a Parts,
     files: Files,
-) -> BoxFuture<'_, Result<Option<String>, StorageError>> {
+) -> BoxFuture<'a, Result<Option<String>, StorageError>> {
     Box::pin(async move {
         if !settings.raft.self_repair {
             return Ok(None);
         }
-        self_repair(settings, files).run(&survey(settings)?).await
+        self_repair(settings, files).run(&survey(settings, parts)?).await
     })
 }
 
@@ -84,11 +87,13 @@ fn self_repair(settings: &Settings, files: Files) -> SelfRepair {
     }
 }
 
-/// The survey has a thread of its own, because the caller's executor may have no timers or sockets.
-fn survey(settings: &Settings) -> Result<Survey, StorageError> {
+fn survey(settings: &Settings, parts: &Parts) -> Result<Survey, StorageError> {
     let path = settings.data.clone();
-    let failed = |source| StorageError::Io { operation: "start a thread for", path, source };
-    Ok(settings.survey(TokioRuntime::owned(1).map_err(failed)?))
+    parts.survey(settings).map_err(|source| StorageError::Io {
+        operation: "start a thread for",
+        path,
+        source,
+    })
 }
 
 /// The error of a state on disk that the node may replace once a leader has responded.
@@ -108,18 +113,21 @@ impl fmt::Display for NeedsLeader {
 impl Error for NeedsLeader {}
 
 /// Waits for a leader if `error` is a [`NeedsLeader`], and returns any other error.
-pub(crate) fn await_leader(
-    settings: &Settings,
+pub(crate) fn await_leader<'a>(
+    settings: &'a Settings,
+    parts: &'a Parts,
     error: StateMachineError,
-) -> BoxFuture<'_, Result<(), StateMachineError>> {
+) -> BoxFuture<'a, Result<(), StateMachineError>> {
     Box::pin(async move {
         let NeedsLeader { problem, contents } = *error.downcast()?;
-        Ok(self_repair(settings, Files::Log).await_leader(&survey(settings)?, contents, &problem).await?)
+        Ok(self_repair(settings, Files::Log)
+            .await_leader(&survey(settings, parts)?, contents, &problem)
+            .await?)
     })
 }
 
-pub(crate) fn open_log(settings: &Settings) -> Result<FileLog, Box<dyn Error>> {
-    Ok(FileLog::open(log_directory(settings)?, identity(settings))?)
+pub(crate) fn open_log(settings: &Settings, parts: &Parts) -> Result<FileLog, Box<dyn Error>> {
+    Ok(FileLog::open_with(log_directory(settings)?, identity(settings), parts.log_options.clone())?)
 }
 
 /// Returns the directory `raft`.
@@ -143,8 +151,12 @@ fn log_directory(settings: &Settings) -> Result<PathBuf, Box<dyn Error>> {
 }
 
 /// Returns the storage of a sharded node.
-pub(crate) fn group_storage(settings: &Settings) -> Result<SharedGroupStorage, Box<dyn Error>> {
-    let storage = SharedGroupStorage::new(&settings.data, identity(settings));
+pub(crate) fn group_storage(
+    settings: &Settings,
+    parts: &Parts,
+) -> Result<SharedGroupStorage, Box<dyn Error>> {
+    let storage =
+        SharedGroupStorage::new(&settings.data, identity(settings)).with_options(parts.log_options.clone());
     check_map(settings, || {
         storage.protect_replicas(&[]);
         storage.damage(GroupId(0)).is_some()

@@ -12,32 +12,47 @@ use raft_actor_client::{
 };
 use raft_net_http::{Endpoint, Settings, api::Failure, cannot_start, run};
 
-use crate::{defaults::for_service, logging, storage};
+use crate::{
+    defaults::for_service,
+    logging,
+    parts::{self, OnInbox, Parts},
+    storage,
+};
 
 /// Runs a witness with the admin routes until it stops, and returns the exit code for the process.
 ///
 /// [`Service::start`](crate::Service::start) calls this if the setting `witness` is on. A program that uses
 /// the [builder](crate::ServiceBuilder) calls it itself.
 pub async fn serve_witness(settings: &Settings) -> ExitCode {
-    serve_boxed(settings).await
+    serve_boxed(settings, Parts::default(), None).await
 }
 
 /// Without the box, every application would compile the future again.
-fn serve_boxed(settings: &Settings) -> BoxFuture<'_, ExitCode> {
-    Box::pin(serve(settings))
+pub(crate) fn serve_boxed(
+    settings: &Settings,
+    parts: Parts,
+    on_inbox: Option<OnInbox>,
+) -> BoxFuture<'_, ExitCode> {
+    Box::pin(serve(settings, parts, on_inbox))
 }
 
-async fn serve(settings: &Settings) -> ExitCode {
+async fn serve(settings: &Settings, parts: Parts, on_inbox: Option<OnInbox>) -> ExitCode {
     logging::start();
-    let repair = match storage::repair(settings, storage::Files::LogAndSnapshots).await {
+    let repair = match storage::repair(settings, &parts, storage::Files::LogAndSnapshots).await {
         Ok(repair) => repair,
         Err(error) => return cannot_start(error),
     };
-    let node: Node<Witness> = match start(settings).await {
+    let node: Node<Witness> = match start(settings, &parts).await {
         Ok(node) => node,
         Err(error) => return cannot_start(error),
     };
-    let endpoint = Endpoint::new(settings.cluster_id, settings.node_id, node.inbox()).with_sharding(false);
+    if let Err(error) = parts::listen(on_inbox, settings, node.inbox()) {
+        node.shutdown().await;
+        return cannot_start(error);
+    }
+    let endpoint = Endpoint::new(settings.cluster_id, settings.node_id, node.inbox())
+        .with_sharding(false)
+        .with_http_addresses(parts.http_addresses);
     let admin: Admin = Admin::new(&node, &endpoint).with_guard(settings.admin_guard());
     admin.report_startup_repairs(repair);
     run(&node, &endpoint, settings, move |app| {
@@ -53,11 +68,17 @@ async fn refuse() -> Result<HttpResponse, Failure> {
     Err(Failure(ApiError::new(ErrorKind::Unavailable, message)))
 }
 
-async fn start(settings: &Settings) -> Result<Node<Witness>, Box<dyn Error>> {
-    let builder = for_service(settings.clone())
+async fn start(settings: &Settings, parts: &Parts) -> Result<Node<Witness>, Box<dyn Error>> {
+    let mut builder = for_service(settings.clone())
         .configure(Node::witness(settings.node_id))?
         .transport(settings.transport().with_sharding(false))
-        .storage(storage::open_log(settings)?)
+        .storage(storage::open_log(settings, parts)?)
         .snapshots(storage::open_snapshots(settings)?);
+    if let Some(own) = parts.own_transport(settings) {
+        builder = builder.transport(own);
+    }
+    if let Some(runtime) = parts.runtime.clone() {
+        builder = builder.runtime(runtime);
+    }
     Ok(builder.start().await?)
 }

@@ -12,5 +12,6 @@ pub(crate) mod log_limit;
 pub(crate) mod log_writer;
 pub(crate) mod media;
 pub(crate) mod next_start;
+pub(crate) mod reactor;
 pub(crate) mod resolver;
 pub(crate) mod stream;

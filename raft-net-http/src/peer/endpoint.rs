@@ -42,8 +42,12 @@ use crate::{
     auth::{caller::Caller, tls::Tls},
     common::close_after::close_after,
     nodes::Nodes,
-    peer::handshake::{
-        Channel, DISK_HEADER, FROM_HEADER, Handshake, HandshakeError, LINK_PATH, Process, REQUEST_PATH,
+    peer::{
+        discovery::Discovery,
+        handshake::{
+            Channel, DISK_HEADER, FROM_HEADER, Handshake, HandshakeError, LINK_PATH, Process, REQUEST_PATH,
+        },
+        http_addresses::HttpAddresses,
     },
     wire::{self, FrameLimits, WireError},
 };
@@ -119,6 +123,8 @@ pub struct Endpoint {
     /// Set if strangers may [ask to join](super::join) these nodes.
     pub(crate) joinable: Option<Arc<Nodes>>,
     links: Arc<Mutex<Links>>,
+    pub(crate) discovery: Arc<Discovery>,
+    pub(super) http_addresses: HttpAddresses,
     /// Answers requests of other nodes.
     pub(crate) responder: Arc<OnceLock<Responder>>,
     pub(crate) tls: Arc<OnceLock<Tls>>,
@@ -145,6 +151,8 @@ impl Endpoint {
             is_sharded: None,
             joinable: None,
             links,
+            discovery: Arc::default(),
+            http_addresses: HttpAddresses::default(),
             responder,
             tls,
             data: Arc::default(),
@@ -179,6 +187,12 @@ impl Endpoint {
         self
     }
 
+    /// Shares the addresses that this endpoint finds. This is public only for `raft-service`.
+    #[doc(hidden)]
+    pub fn with_http_addresses(self, http_addresses: HttpAddresses) -> Endpoint {
+        Endpoint { http_addresses, ..self }
+    }
+
     /// Accepts only nodes that prove their identity with a certificate, and uses TLS for requests to them.
     /// [`run()`](crate::run()) calls this. Only the first call has an effect.
     pub fn use_tls(&self, tls: Tls) {
@@ -209,6 +223,11 @@ impl Endpoint {
     /// server can stop too.
     pub fn close(&self) {
         self.links().close();
+    }
+
+    /// Returns whether a peer has ever sent Raft's messages over HTTP.
+    pub(crate) fn has_had_link(&self) -> bool {
+        self.links().opened > 0
     }
 
     fn links(&self) -> MutexGuard<'_, Links> {

@@ -27,6 +27,9 @@ pub const REQUEST_PATH: &str = "/raft/v1/request";
 /// The text of a request to [`REQUEST_PATH`].
 pub const REQUEST_HEADER: &str = "raft-request";
 
+/// Marks a request to [`REQUEST_PATH`] with which a node announces where it serves HTTP.
+pub(crate) const GREETING_HEADER: &str = "raft-http-address";
+
 /// Marks a request to [`REQUEST_PATH`] that stays open.
 pub(crate) const STREAM_HEADER: &str = "raft-stream";
 

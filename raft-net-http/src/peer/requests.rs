@@ -39,6 +39,9 @@ static STREAMS: LazyLock<Semaphore> = LazyLock::new(half_of_the_budget);
 /// How long a request waits at its limit. A health check must get this cause before it blames the other node.
 const QUEUE_TIMEOUT: Duration = Duration::from_millis(500);
 
+const UNKNOWN_ADDRESS: &str =
+    "if another transport uses this address, list the node's HTTP address in `client_addresses`";
+
 fn half_of_the_budget() -> Semaphore {
     Semaphore::new(FileBudget::of_this_process().peer_requests() / 2)
 }
@@ -108,12 +111,24 @@ impl Endpoint {
             return Err(unreachable(peer, address, reason.into()));
         };
         let transport: HttpTransport = self.transport_for_requests();
-        let opened = transport.open(peer, address, REQUEST_PATH, headers, ANSWER_BYTES_MAX).await;
-        opened.map(|(socket, _)| Answers { socket, _permit: permit })
+        let found = self.http_addresses.get(peer, address);
+        match transport
+            .open(peer, found.as_deref().unwrap_or(address), REQUEST_PATH, headers, ANSWER_BYTES_MAX)
+            .await
+        {
+            Ok((socket, _)) => Ok(Answers { socket, _permit: permit }),
+            Err(TransportError::Unreachable { source, .. })
+                if self.http_addresses.has_failed(peer, address) =>
+            {
+                Err(unreachable(peer, address, format!("{source}; {UNKNOWN_ADDRESS}").into()))
+            }
+            Err(error) => Err(error),
+        }
     }
 
     pub(crate) fn transport_for_requests(&self) -> HttpTransport {
         let mut transport = HttpTransport::new(self.cluster, self.node);
+        transport.http_addresses = self.http_addresses.clone();
         if let Some(tls) = self.tls.get() {
             transport = transport.with_tls(tls.clone());
         }

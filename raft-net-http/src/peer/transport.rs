@@ -53,12 +53,16 @@ use tokio_tungstenite::{
 use crate::{
     auth::tls::Tls,
     common::{
+        reactor::with_reactor,
         resolver,
         stream::{Connection, CountingStream, Source, unreachable},
     },
-    peer::handshake::{
-        CHANNEL_HEADER, CLUSTER_HEADER, Channel, DISK_HEADER, FROM_HEADER, LINK_PATH, PROCESS_HEADER,
-        Process, SHARDED_HEADER, TO_HEADER, VERSION_HEADER,
+    peer::{
+        handshake::{
+            CHANNEL_HEADER, CLUSTER_HEADER, Channel, DISK_HEADER, FROM_HEADER, LINK_PATH, PROCESS_HEADER,
+            Process, SHARDED_HEADER, TO_HEADER, VERSION_HEADER,
+        },
+        http_addresses::HttpAddresses,
     },
     wire::{self, EncodeError, FrameLimits, VERSION},
 };
@@ -77,8 +81,8 @@ const CONTROL_BYTES_MAX: usize = 64 << 10;
 /// The maximum length of a rejection in log messages. The text may come from any server, so it could be long.
 const REASON_CHARS_MAX: usize = 400;
 
-/// Opens links from one node to the others. This type works in every tokio runtime, including the arbiters of
-/// actix.
+/// Opens links from one node to the others. This type works in every runtime. Outside of tokio and actix, one
+/// more thread per process drives the sockets.
 ///
 /// Addresses have the form `host:port`. Each link is one connection, with Nagle's algorithm off.
 ///
@@ -94,6 +98,8 @@ pub struct HttpTransport {
     send_timeout: Duration,
     tls: Option<Tls>,
     is_sharded: Option<bool>,
+    /// Only for requests, because a link shows that the member list has HTTP addresses.
+    pub(super) http_addresses: HttpAddresses,
 }
 
 impl HttpTransport {
@@ -108,6 +114,7 @@ impl HttpTransport {
             send_timeout: Duration::from_secs(5),
             tls: None,
             is_sharded: None,
+            http_addresses: HttpAddresses::default(),
         }
     }
 
@@ -146,6 +153,19 @@ impl HttpTransport {
 
     /// Opens a WebSocket to another node. `headers` say what it is for.
     pub(crate) async fn open(
+        &self,
+        peer: NodeId,
+        address: &str,
+        path: &'static str,
+        headers: &[(&'static str, &str)],
+        message_bytes_max: usize,
+    ) -> Result<Socket, TransportError> {
+        let opened = with_reactor(Box::pin(self.open_any(peer, address, path, headers, message_bytes_max)));
+        opened.await.map_err(|error| unreachable(peer, address, error.into()))?
+    }
+
+    /// Tries each IP address of the host.
+    async fn open_any(
         &self,
         peer: NodeId,
         address: &str,
@@ -258,7 +278,8 @@ impl Transport for HttpTransport {
     }
 
     async fn evidence(&self, peer: NodeId, address: &str) -> Result<Evidence, TransportError> {
-        self.request_evidence(peer, address).await
+        let found = self.http_addresses.get(peer, address);
+        self.request_evidence(peer, found.as_deref().unwrap_or(address)).await
     }
 }
 
@@ -345,7 +366,11 @@ impl PeerLink for HttpLink {
     async fn send(&mut self, batch: &mut Vec<Envelope>) -> Result<(), TransportError> {
         // `broken` is reset only at the end. So if the caller cancels this call, the link stays broken.
         let was_broken = std::mem::replace(&mut self.broken, true);
-        let outcome = if was_broken { Err(LinkError::Broken) } else { self.send_all(batch).await };
+        let outcome = match was_broken {
+            true => Err(LinkError::Broken),
+            // `open` has started the reactor.
+            false => with_reactor(self.send_all(batch)).await.unwrap_or(Err(LinkError::Broken)),
+        };
         match outcome {
             Ok(()) => {
                 self.broken = false;

@@ -48,7 +48,7 @@ use crate::{
     backups::{archive::state::Archiving, init::InitSettings, schedule::Schedule},
     common::{file_budget::FileBudget, next_start::NextStart},
     nodes::{Nodes, Served},
-    peer::join::Join,
+    peer::{http_addresses::HttpSettings, join::Join},
 };
 
 /// The addresses and the limits of the HTTP servers that [`run()`](crate::run()) starts.
@@ -74,6 +74,7 @@ pub struct Listen {
     pub(crate) drill_alarm: Option<Alarm>,
     /// Set if the node has `Settings`.
     pub(crate) init: Option<InitSettings>,
+    pub(crate) http: Option<HttpSettings>,
     pub(crate) next_start: Option<Arc<dyn NextStart>>,
     skips_panics: bool,
     notifies_systemd: bool,
@@ -103,6 +104,7 @@ impl Listen {
             restores: false,
             drill_alarm: None,
             init: None,
+            http: None,
             next_start: None,
             skips_panics: false,
             notifies_systemd: true,
@@ -260,7 +262,7 @@ pub(super) fn start_servers(
         let own = routes.lock().unwrap_or_else(PoisonError::into_inner).clone();
         own(config);
     };
-    start_boxed(node.id(), endpoint, listen, Arc::new(routes))
+    start_boxed((node.id(), node.served_nodes()), endpoint, listen, Arc::new(routes))
 }
 
 pub(super) type Routes = Arc<dyn Fn(&mut web::ServiceConfig) + Send + Sync>;
@@ -276,12 +278,32 @@ pub(super) struct Servers {
     pub(super) notifies_systemd: bool,
 }
 
-fn start_boxed(node: NodeId, endpoint: Endpoint, listen: Listen, routes: Routes) -> Starting {
+fn start_boxed(
+    node: (NodeId, Option<Nodes>),
+    endpoint: Endpoint,
+    listen: Listen,
+    routes: Routes,
+) -> Starting {
     Box::pin(bind_and_start(node, endpoint, listen, routes))
 }
 
+/// Starts the tasks that send requests to the peers.
+fn contact_peers(nodes: Option<Nodes>, endpoint: &Endpoint, listen: &Listen) {
+    if let Some((join, node)) =
+        listen.join.clone().zip(endpoint.joinable.as_ref().and_then(|it| it.main_group()))
+    {
+        tokio::spawn(join.ask(endpoint.clone(), node));
+    }
+    if let Some((settings, node)) =
+        listen.http.clone().zip(nodes.and_then(|it| it.all().into_values().next()))
+    {
+        let (http, links) = (endpoint.transport_for_requests(), endpoint.clone());
+        tokio::spawn(endpoint.discovery.clone().run(settings, http, node, move || links.has_had_link()));
+    }
+}
+
 async fn bind_and_start(
-    node: NodeId,
+    (node, nodes): (NodeId, Option<Nodes>),
     endpoint: Endpoint,
     listen: Listen,
     routes: Routes,
@@ -291,11 +313,7 @@ async fn bind_and_start(
     if let Some(listener) = for_peers.as_ref().or(for_clients.as_ref()) {
         report_peer_port(listen.peer_address.as_ref().unwrap_or(&listen.address), listener);
     }
-    if let Some((join, node)) =
-        listen.join.clone().zip(endpoint.joinable.as_ref().and_then(|it| it.main_group()))
-    {
-        tokio::spawn(join.ask(endpoint.clone(), node));
-    }
+    contact_peers(nodes, &endpoint, &listen);
     let (guard, body_bytes_max) = (listen.guard.clone().for_server(), listen.body_bytes_max);
     let drain: Arc<Drain> = listen.mounted.clone().unwrap_or_default();
     let (shared_drain, archive) = (drain.clone(), endpoint.backups.archive.clone());

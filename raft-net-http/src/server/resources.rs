@@ -74,6 +74,14 @@ impl Endpoint {
             tracing::warn!(notice = kind.name(), "{message}");
         }
     }
+
+    /// Shows a notice only in the status, or removes it. This is public only for our other crates.
+    #[doc(hidden)]
+    pub fn set_notice(&self, kind: ProblemKind, message: Option<&str>) {
+        let mut notices = self.notices.lock().unwrap_or_else(PoisonError::into_inner);
+        notices.remove(kind.name());
+        notices.extend(message.map(|message| (kind.name().to_owned(), message.to_owned())));
+    }
 }
 
 impl Resources {

@@ -9,7 +9,7 @@ use std::{
 };
 
 use actix_web::web;
-use raft_actor::{GroupId, NodeId, node::AnyNode, shards::MAP_GROUP};
+use raft_actor::{GroupId, NodeId, internal::missing::Method, node::AnyNode, shards::MAP_GROUP};
 use raft_actor_protocol::{ApiError, NodeStatus, changes::Purged, error::ErrorKind, status::Members};
 use serde::de::IgnoredAny;
 use tokio::time::{Instant, sleep};
@@ -27,6 +27,9 @@ const SETTLING_CHECKS_MAX: u32 = 5;
 
 /// The deepest file is `groupN/raft/log/NAME`.
 const DEPTH_MAX: u32 = 4;
+
+const UNERASED: &str = "its snapshot storage lacks `SnapshotStorage::erase`, and may keep the remains of old \
+                        snapshots; erase them with the tools of that storage";
 
 /// One node works after the other, because each pauses.
 pub(crate) async fn purge(mut target: Target) -> Answer<Purged> {
@@ -64,6 +67,9 @@ pub(crate) async fn purge(mut target: Target) -> Answer<Purged> {
         }
     }
     answer.purged.sort();
+    let survey = target.shared.survey(None).await;
+    let unerased = answer.purged.iter().filter(|node| survey.lacks(**node, Method::SnapshotErase));
+    answer.warnings = unerased.map(|node| (*node, UNERASED.to_owned())).collect();
     Ok(web::Json(answer))
 }
 

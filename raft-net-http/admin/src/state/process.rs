@@ -11,7 +11,7 @@ use raft_actor::{
     Config, FRAMEWORK_VERSION,
     events::EventKind,
     groups::Groups,
-    internal::{ProblemKind, build_id},
+    internal::{ProblemKind, build_id, missing::METHODS},
     node::AnyNode,
     status::{Evidence, Status},
     types::{ClusterId, GroupId, NodeId},
@@ -156,6 +156,7 @@ impl Process {
                            only behind `at.version`.";
             evidence.notices.insert(ProblemKind::FireIsSlow.name().to_owned(), message.to_owned());
         }
+        evidence.notices.extend(missing_methods(&evidence));
         // A sharded node reports its own settings, which differ from those of group 0.
         if let Some(node) = self.nodes.main_group().filter(|_| evidence.settings.is_empty()) {
             evidence.settings = node.known_config().map(Config::common_settings).unwrap_or_default();
@@ -205,4 +206,13 @@ impl Process {
             rt::spawn(record);
         }
     }
+}
+
+/// Returns the notice that names the features which the program's own parts lack.
+fn missing_methods(evidence: &Evidence) -> Option<(String, String)> {
+    let lacks = |name: &str| evidence.groups.values().any(|it| it.missing_methods.contains(name));
+    let missing = METHODS.iter().filter(|(name, _)| lacks(name));
+    let list = Vec::from_iter(missing.map(|(name, feature)| format!("{feature} (`{name}`)"))).join("; ");
+    let message = format!("These features are off, because a part of the program lacks a method: {list}.");
+    (!list.is_empty()).then(|| (ProblemKind::MethodsAreMissing.name().to_owned(), message))
 }

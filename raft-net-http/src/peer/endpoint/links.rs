@@ -39,7 +39,7 @@ const GROUPS_MAX: usize = 16;
 pub(super) struct Links {
     /// A process without links stays here while another one has its id, so that its disk remains known.
     senders: BTreeMap<NodeId, Vec<Sender>>,
-    opened: u64,
+    pub(super) opened: u64,
     pub(super) is_closed: bool,
     rejected: BTreeMap<Option<NodeId>, HandshakeError>,
     pub(super) log_limit: LogLimit,

@@ -13,7 +13,7 @@ use tokio::{sync::mpsc, time::timeout};
 use super::{Endpoint, admit::admit, rejection};
 use crate::{
     common::close_after::close_after,
-    peer::handshake::{FROM_HEADER, JOIN_HEADER, JOIN_WITNESS_HEADER, REQUEST_HEADER},
+    peer::handshake::{FROM_HEADER, GREETING_HEADER, JOIN_HEADER, JOIN_WITNESS_HEADER, REQUEST_HEADER},
 };
 
 /// If the other node reads no answer for this long, its connection is closed.
@@ -39,8 +39,12 @@ pub(crate) async fn respond(
         Err(error) => return rejection(&error).map_body(|_, answer| close_after(answer, body.into_inner())),
     };
     let join = endpoint.joinable.as_ref().map(|nodes| move |address| admit(nodes, from, address, is_witness));
+    let greet = |address| endpoint.discovery.respond(from, address);
     let (header, respond, refusal): (&str, Option<&dyn Fn(String) -> _>, &str) = match joins {
         true => (join_header, join.as_ref().map(|it| it as _), NO_JOINS),
+        false if request.headers().contains_key(GREETING_HEADER) => {
+            (GREETING_HEADER, Some(&greet), NO_REQUESTS)
+        }
         false => (REQUEST_HEADER, endpoint.responder.get().map(|it| it as _), NO_REQUESTS),
     };
     let text = request.headers().get(header).and_then(|value| value.to_str().ok());

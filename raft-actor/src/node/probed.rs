@@ -1,0 +1,46 @@
+//! Finds the optional methods that a transport and its links lack.
+
+use std::{
+    sync::Arc,
+    task::{Context, Poll, Waker},
+};
+
+use async_trait::async_trait;
+
+use crate::{
+    status::{Evidence, missing::MissingMethods},
+    transport::{PeerLink, Transport, TransportError},
+    types::NodeId,
+};
+
+struct Probed(Arc<dyn Transport>, Arc<MissingMethods>);
+
+pub(crate) fn probed(transport: Arc<dyn Transport>, missing: &Arc<MissingMethods>) -> Arc<dyn Transport> {
+    // A future that nobody polls sends nothing.
+    missing.probe(|| drop(transport.evidence(NodeId(0), "")));
+    Arc::new(Probed(transport, missing.clone()))
+}
+
+#[async_trait]
+impl Transport for Probed {
+    async fn connect(&self, peer: NodeId, address: &str) -> Result<Box<dyn PeerLink>, TransportError> {
+        let mut link = self.0.connect(peer, address).await?;
+        self.1.probe(|| link.disk());
+        match self.1.probe(|| link.poll_closed(&mut Context::from_waker(Waker::noop()))) {
+            Poll::Ready(error) => Err(error),
+            Poll::Pending => Ok(link),
+        }
+    }
+
+    async fn connect_for_elections(
+        &self,
+        peer: NodeId,
+        address: &str,
+    ) -> Result<Box<dyn PeerLink>, TransportError> {
+        self.0.connect_for_elections(peer, address).await
+    }
+
+    async fn evidence(&self, peer: NodeId, address: &str) -> Result<Evidence, TransportError> {
+        self.1.watch(|| self.0.evidence(peer, address)).await
+    }
+}

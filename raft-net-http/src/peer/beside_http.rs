@@ -1,0 +1,74 @@
+//! An application's transport, whose requests for evidence also go over HTTP.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use async_trait::async_trait;
+use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
+use raft_actor::{
+    internal::{missing::MissingMethods, says_not_a_member},
+    status::Evidence,
+    transport::{PeerLink, Transport, TransportError},
+    types::NodeId,
+};
+
+use super::{
+    http_addresses::{HttpAddresses, HttpSettings},
+    transport::HttpTransport,
+};
+
+/// This type is public only for `raft-service`.
+#[derive(Clone)]
+pub struct BesideHttp {
+    pub(crate) own: Arc<dyn Transport>,
+    pub(crate) http: HttpTransport,
+    pub(crate) settings: HttpSettings,
+    pub(crate) found: HttpAddresses,
+}
+
+#[async_trait]
+impl Transport for BesideHttp {
+    async fn connect(&self, peer: NodeId, address: &str) -> Result<Box<dyn PeerLink>, TransportError> {
+        self.own.connect(peer, address).await
+    }
+
+    async fn connect_for_elections(
+        &self,
+        peer: NodeId,
+        address: &str,
+    ) -> Result<Box<dyn PeerLink>, TransportError> {
+        self.own.connect_for_elections(peer, address).await
+    }
+
+    /// Asks in all ways at once, because a node that has not started knows only candidates.
+    async fn evidence(&self, peer: NodeId, address: &str) -> Result<Evidence, TransportError> {
+        let member = (peer, address.to_owned());
+        let known: Option<String> = self.found.get(peer, address);
+        let unsure = || self.settings.candidates(&member).into_iter().chain([address.to_owned()]).collect();
+        let candidates: BTreeSet<String> = known.map_or_else(unsure, |it| BTreeSet::from([it]));
+        // No feature is lost without the method, so the status must not name it.
+        let ignored = MissingMethods::default();
+        let mut requests =
+            FuturesUnordered::from_iter(candidates.iter().map(|it| self.http.evidence(peer, it)));
+        requests.push(ignored.watch(|| self.own.evidence(peer, address)).boxed());
+        let mut errors = Vec::new();
+        while let Some(response) = requests.next().await {
+            match response {
+                Ok(evidence) => return Ok(evidence),
+                Err(TransportError::Refused { reason, .. })
+                    if says_not_a_member(&reason, self.settings.node) =>
+                {
+                    return Err(TransportError::Refused { peer, address: address.to_owned(), reason });
+                }
+                Err(error) if error.is_unsupported() => {}
+                Err(error) => errors.push(error.to_string()),
+            }
+        }
+        errors.sort();
+        errors.dedup();
+        Err(TransportError::Unreachable {
+            peer,
+            address: address.to_owned(),
+            source: errors.join("; ").into(),
+        })
+    }
+}
