@@ -259,12 +259,14 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         }
     }
 
-    fn take_settings(mut self) -> (ServiceBuilder<S, M>, Settings) {
+    /// Reads the settings unless the builder has them, and returns a copy, for example to open your own
+    /// storage. Unlike [`Settings::of_this_process`], this applies the builder's `defaults`.
+    pub fn load_settings(mut self) -> (ServiceBuilder<S, M>, Settings) {
         // A program that passes its own settings may already serve other clients.
         if self.settings.is_none() {
             self = self.read_settings(&[], |_| ()).0;
         }
-        let settings = self.settings.take().expect("`read_settings` sets them");
+        let settings = self.settings.clone().expect("`read_settings` sets them");
         (self, settings)
     }
 
@@ -337,7 +339,7 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
     /// [`into_send_sync`](crate::into_send_sync) lets it cross threads.
     pub async fn start(mut self) -> Result<Service<S, M>, Box<dyn Error>> {
         let settings: Settings;
-        (self, settings) = self.take_settings();
+        (self, settings) = self.load_settings();
         let settings = self.defaults.complete(settings);
         logging::start();
         if settings.witness {
@@ -409,7 +411,7 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
     /// Does the same as [`ServiceBuilder::start`], but handles errors and the setting `witness` as
     /// [`Service::start`] does: it ends the process.
     pub async fn start_or_exit(self) -> Service<S, M> {
-        let (builder, settings) = self.take_settings();
+        let (builder, settings) = self.load_settings();
         if settings.witness {
             let mut parts = builder.parts;
             if builder.on_inbox.is_none() && !builder.steps.is_empty() {
@@ -422,6 +424,6 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
             }
             exit(witness::serve_boxed(&settings, parts, builder.on_inbox).await);
         }
-        builder.settings(settings).start().await.unwrap_or_else(|error| exit(cannot_start(error)))
+        builder.start().await.unwrap_or_else(|error| exit(cannot_start(error)))
     }
 }

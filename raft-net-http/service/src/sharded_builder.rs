@@ -159,6 +159,16 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
         (self.settings(settings), own)
     }
 
+    /// Does the same as [`ServiceBuilder::load_settings`](crate::ServiceBuilder::load_settings).
+    pub fn load_settings(mut self) -> (ShardedServiceBuilder<S, M>, Settings) {
+        // A program that passes its own settings may already serve other clients.
+        if self.settings.is_none() {
+            self = self.read_settings(&[], |_| ()).0;
+        }
+        let settings = self.settings.clone().expect("`read_settings` sets them");
+        (self, settings)
+    }
+
     /// Does the same as [`ServiceBuilder::run_subcommand`](crate::ServiceBuilder::run_subcommand).
     pub fn run_subcommand(self) -> ShardedServiceBuilder<S, M> {
         if offline::is_requested() { offline::run_and_exit(self.program()) } else { self }
@@ -215,12 +225,9 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
     /// setting, or [`ShardedNodeBuilder::start`] fails. [`cannot_start`] logs the error, and returns the exit
     /// code for it. [`into_send_sync`](crate::into_send_sync) lets it cross threads.
     pub async fn start(mut self) -> Result<ShardedService<S, M>, Box<dyn Error>> {
-        // A program that passes its own settings may already serve other clients.
-        if self.settings.is_none() {
-            self = self.read_settings(&[], |_| ()).0;
-        }
-        let uses_files: bool = self.storage.is_none();
-        let settings = self.defaults.complete(self.settings.expect("`read_settings` sets them"));
+        let settings: Settings;
+        (self, settings) = self.load_settings();
+        let (uses_files, settings) = (self.storage.is_none(), self.defaults.complete(settings));
         logging::start();
         let runtime: SharedRuntime = match self.parts.runtime.clone() {
             Some(runtime) => runtime,

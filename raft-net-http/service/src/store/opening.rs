@@ -56,7 +56,7 @@ impl Place {
         // The node locks its log only later, and release 0.1.3 does not lock the directory of its store.
         let lock = RealDisk.lock_read_only(&Layout::of(&settings.data.join("raft")).lock());
         if matches!(lock, Ok(disk::Lock::InUse { by }) if by != process::id().to_string()) {
-            storage::open_log(settings).map_err(into_send_sync)?;
+            storage::open_log(settings, &Default::default()).map_err(into_send_sync)?;
         }
         let (data, self_repair) = (settings.data.clone(), settings.raft.self_repair);
         let (node, packed_keys) = (settings.node_id, settings.raft.packed_keys);
