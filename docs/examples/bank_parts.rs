@@ -9,12 +9,7 @@ use state_machine::Bank;
 // ANCHOR: program
 use std::{error::Error, process::ExitCode};
 
-use raft_service::{
-    Service, Settings, cannot_start,
-    raft_actor::TokioRuntime,
-    raft_storage_file::{FileLog, Identity, Options},
-    tokio,
-};
+use raft_service::{Service, cannot_start, raft_actor::TokioRuntime, raft_storage_file::Options, tokio};
 
 #[tokio::main]
 async fn main() -> ExitCode {
@@ -22,14 +17,9 @@ async fn main() -> ExitCode {
 }
 
 async fn serve() -> Result<ExitCode, Box<dyn Error>> {
-    let builder = Service::builder(Bank::default()).run_subcommand();
-    let settings = Settings::of_this_process();
-    let identity = Identity { cluster_id: settings.cluster_id, node_id: settings.node_id };
-    let options = Options::default().with_segment_bytes(16 << 20);
-    let raft = builder
-        .storage(FileLog::open_with(settings.data.join("raft"), identity, options)?)
+    let raft = Service::builder(Bank::default())
+        .log_options(Options::default().with_segment_bytes(16 << 20))
         .runtime(TokioRuntime::owned(1)?)
-        .settings(settings)
         .start()
         .await?;
     Ok(raft.serve(|_| {}).await)

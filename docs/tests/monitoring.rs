@@ -85,3 +85,13 @@ fn the_tables_of_alarms_have_exactly_the_listed_problems() {
     listed.sort_unstable();
     assert_eq!(explained, listed);
 }
+
+#[test]
+fn the_guide_pairs_each_optional_method_with_its_feature() {
+    let page = read("docs/src/guides/custom-storage.md");
+    let first_cells =
+        Vec::from_iter(page.lines().filter_map(|line| line.strip_prefix('|')?.split('|').next()));
+    for (method, _) in raft_actor::internal::missing::METHODS {
+        assert!(first_cells.iter().any(|cell| cell.contains(&format!("`{method}`"))), "{method}");
+    }
+}

@@ -216,9 +216,10 @@ pub trait SnapshotStorage: Send + Sync + 'static {
         None
     }
 
-    /// Removes the remains of deleted snapshots, for example from the free pages of a database. `raftctl
-    /// purge` calls this after `retain`. A storage that wraps another one should forward the call. Default:
-    /// does nothing, and the purge warns.
+    /// Removes the remains of deleted snapshots, for example from the free pages of a database. Also deletes
+    /// a received snapshot, complete or not, that is not newer than the newest normal one. `raftctl purge`
+    /// calls this after `retain`. A storage that wraps another one should forward the call. Default: does
+    /// nothing, and the purge warns.
     ///
     /// Implement it as `async fn erase(&self) -> Result<(), StorageError>`. An error fails only the purge.
     // See `LogStorage::erase` for the signature.

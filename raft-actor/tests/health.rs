@@ -216,3 +216,19 @@ fn a_follower_that_lacks_one_entry_for_long_has_stalled() {
         }
     });
 }
+
+#[test]
+fn evidence_survives_a_format_without_field_names() {
+    simulate(|runtime| async move {
+        let mut all = Vec::from_iter(evidence(&start(runtime, 3).await).await.into_values());
+        all[0].layout = Some(ShardLayout::default());
+        all[1].notices.insert("name".to_owned(), "message".to_owned());
+        for evidence in all.into_iter().chain([Evidence::default()]) {
+            let expected = Evidence::from_bytes(&evidence.to_bytes()).unwrap();
+            assert_eq!(expected.groups.len(), evidence.groups.len());
+            let bytes = postcard::to_allocvec(&evidence).unwrap();
+            assert_eq!(postcard::from_bytes::<Evidence>(&bytes).unwrap(), expected);
+        }
+        assert!(Evidence::from_bytes(b"{").is_err());
+    });
+}

@@ -194,9 +194,8 @@ impl SnapshotStorage for FileSnapshots {
         self.work(move |folder| folder.retain(&ids)).await
     }
 
-    /// `retain` has deleted whole files.
     async fn erase(&self) -> Result<(), StorageError> {
-        Ok(())
+        self.work(Folder::remove_abandoned).await
     }
 
     fn scrubber(&self) -> Option<Box<dyn Scrubber>> {
@@ -385,6 +384,25 @@ impl Folder {
         let path = part.path.clone();
         part.complete()?;
         self.keep(&path, &received_name(snapshot.id))
+    }
+
+    /// Deletes what a transfer has left, unless the node can still use it. `retain` has deleted the rest.
+    fn remove_abandoned(&self) -> Result<(), StorageError> {
+        let newest = self.names()?.pop().map_or(LogIndex(0), |(index, ..)| index);
+        let mut receiving = self.receiving.lock().unwrap_or_else(PoisonError::into_inner);
+        receiving.take_if(|part| part.snapshot.last.index <= newest);
+        let names = self.disk.list(&self.path).map_err(io_error("list", &self.path))?;
+        for name in names.iter().filter(|name| name.starts_with("receive") && name.ends_with(".part")) {
+            let path = self.path.join(name);
+            let is_needed = match name.starts_with("received-") {
+                true => self.open_file(&path)?.snapshot.last.index > newest,
+                false => receiving.as_ref().is_some_and(|part| part.path == path),
+            };
+            if !is_needed {
+                remove_file(&*self.disk, &path)?;
+            }
+        }
+        self.disk.sync_folder(&self.path).map_err(io_error("flush directory", &self.path))
     }
 
     fn retain(&self, ids: &[u64]) -> Result<(), StorageError> {

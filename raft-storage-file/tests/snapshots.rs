@@ -219,3 +219,25 @@ fn a_failed_view_stores_nothing_and_only_an_error_of_the_disk_is_a_storage_warni
         assert_eq!(block_on(storage.recover()).unwrap().as_ref(), Some(&first));
     }
 }
+
+#[test]
+fn an_erasure_deletes_an_abandoned_transfer_and_keeps_a_current_one() {
+    for (index, is_finished, restarts) in
+        [(3, false, false), (3, true, false), (3, false, true), (9, false, false), (9, true, true)]
+    {
+        let disk = SimulatedDisk::new();
+        let (mut storage, snapshot) = (open(&disk), describe(1, index, 600_000));
+        block_on(storage.receive_chunk(&snapshot, 0, content(1).into())).unwrap();
+        if is_finished {
+            block_on(storage.finish_receive(&snapshot)).unwrap();
+        }
+        if restarts {
+            storage = open(&disk);
+        }
+        write(&storage, 2, 5).unwrap();
+        block_on(storage.erase()).unwrap();
+        let files = raft_storage_file::disk::Disk::list(&disk, Path::new(FOLDER)).unwrap();
+        assert_eq!(files.len(), if index == 9 { 2 } else { 1 }, "{files:?}");
+        assert_eq!(block_on(storage.finish_receive(&snapshot)).is_ok(), index == 9);
+    }
+}

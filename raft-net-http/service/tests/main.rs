@@ -19,6 +19,7 @@ mod login;
 mod migration;
 mod mistakes;
 mod openapi;
+mod own_parts;
 mod panics_and_stops;
 mod public_certificate;
 mod public_routes;

@@ -78,7 +78,8 @@ impl Discovery {
 
     async fn find(&self, member: &Member, own: &str, settings: &HttpSettings, http: &HttpTransport) {
         // Another transport may never respond to HTTP, so the likeliest address goes first.
-        let mut candidates = Vec::from_iter(http.http_addresses.get(member.0, &member.1));
+        let mut candidates =
+            Vec::from_iter(http.http_addresses.lock().entry(member.clone()).or_default().clone());
         candidates.extend(self.heard().get(&member.0).cloned());
         candidates.extend(settings.candidates(member));
         candidates.push(member.1.clone());
@@ -88,7 +89,6 @@ impl Discovery {
                 return drop(http.http_addresses.lock().insert(member.clone(), Some(address)));
             }
         }
-        http.http_addresses.lock().entry(member.clone()).or_default();
     }
 
     /// Returns whether `peer` serves HTTP at `address`.

@@ -27,8 +27,8 @@ impl HttpAddresses {
         self.lock().get(&(peer, address.to_owned())).cloned().flatten()
     }
 
-    /// Returns whether a search has found no HTTP address for the member.
-    pub(super) fn has_failed(&self, peer: NodeId, address: &str) -> bool {
+    /// Returns whether a search has found no HTTP address for the member yet.
+    pub(super) fn is_unknown(&self, peer: NodeId, address: &str) -> bool {
         self.lock().get(&(peer, address.to_owned())) == Some(&None)
     }
 }

@@ -289,16 +289,16 @@ fn start_boxed(
 
 /// Starts the tasks that send requests to the peers.
 fn contact_peers(nodes: Option<Nodes>, endpoint: &Endpoint, listen: &Listen) {
-    if let Some((join, node)) =
-        listen.join.clone().zip(endpoint.joinable.as_ref().and_then(|it| it.main_group()))
-    {
-        tokio::spawn(join.ask(endpoint.clone(), node));
-    }
     if let Some((settings, node)) =
         listen.http.clone().zip(nodes.and_then(|it| it.all().into_values().next()))
     {
         let (http, links) = (endpoint.transport_for_requests(), endpoint.clone());
         tokio::spawn(endpoint.discovery.clone().run(settings, http, node, move || links.has_had_link()));
+    }
+    if let Some((join, node)) =
+        listen.join.clone().zip(endpoint.joinable.as_ref().and_then(|it| it.main_group()))
+    {
+        tokio::spawn(join.ask(endpoint.clone(), node));
     }
 }
 
