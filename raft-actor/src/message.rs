@@ -67,7 +67,8 @@ pub enum Message {
     CommandCheck(CommandCheck),
     /// Nodes take turns to work on a large state. Between consensus actors.
     Housekeeping(Housekeeping),
-    /// All further messages. The receiver ignores those of a later release. Between consensus actors.
+    /// All further messages. The receiver ignores those of a later release. The core handles those about
+    /// failed commands, and the consensus actors the others.
     Extension(Extensions),
 }
 
@@ -104,7 +105,9 @@ pub struct AppendEntries {
     pub prev_log_id: LogId,
     /// The new entries. They have consecutive indexes, starting with `prev_log_id.index + 1`.
     pub entries: Entries,
-    /// The leader's commit index.
+    /// The receiver may apply the entries through this one. It is at most the leader's commit index. Unlike
+    /// `leaderCommit` in Figure 2, it ends at the last entry that the leader has applied if the cluster has
+    /// [`skip_panics`](crate::Config::skip_panics), which is the default of a `Service`.
     pub leader_commit: LogIndex,
     /// The number of the latest round of heartbeats. The reply contains the same number. If a majority
     /// replies, the sender was still the leader when the round began (thesis §6.4).
@@ -145,9 +148,25 @@ pub struct Readiness {
 
 impl Readiness {
     /// No snapshot covers this entry. So leaders of every release send none, and choose another successor.
-    pub(crate) const BLOCKED: LogIndex = LogIndex(u64::MAX);
+    const BLOCKED: LogIndex = LogIndex(u64::MAX);
     /// Older leaders treat this like `BLOCKED`.
-    pub(crate) const BEHIND: LogIndex = LogIndex(u64::MAX - 1);
+    const BEHIND: LogIndex = LogIndex(u64::MAX - 1);
+
+    pub(crate) fn blocked(version: u32) -> Readiness {
+        Readiness { version, needs_snapshot: Some(Readiness::BLOCKED) }
+    }
+
+    pub(crate) fn is_blocked(self) -> bool {
+        self.needs_snapshot == Some(Readiness::BLOCKED)
+    }
+
+    pub(crate) fn behind(version: u32) -> Readiness {
+        Readiness { version, needs_snapshot: Some(Readiness::BEHIND) }
+    }
+
+    pub(crate) fn is_behind(self) -> bool {
+        self.needs_snapshot == Some(Readiness::BEHIND)
+    }
 }
 
 /// How a follower handled an AppendEntries message.

@@ -77,9 +77,10 @@ pub fn show_mail(from: NodeId, to: NodeId, message: &Message) -> String {
             let Readiness { version, needs_snapshot } = reply.readiness;
             let version = if version > 1 { format!(" version={version}") } else { String::new() };
             let needs = match needs_snapshot {
-                Some(Readiness::BLOCKED) => " blocked".to_owned(),
+                _ if reply.readiness.is_blocked() => " blocked".to_owned(),
                 // Almost every first reply has this mark, and no rule of Raft depends on it.
-                Some(Readiness::BEHIND) | None => String::new(),
+                _ if reply.readiness.is_behind() => String::new(),
+                None => String::new(),
                 Some(index) => format!(" needs={index}"),
             };
             format!("AppendEntriesReply {outcome}{version}{needs}{}", show_round(reply.round))

@@ -10,7 +10,7 @@ use crate::{
     },
     runtime::{SharedRuntime, sleep},
     sessions::{
-        SessionId, SessionOutput,
+        SessionOutput,
         built_in::BuiltIn,
         keys::{Attempts, KeyUse, LoggedKey},
     },
@@ -73,9 +73,9 @@ impl KeyUse {
     ) {
         let mut expires = ClusterTime(0);
         for _ in 0..FORGET_ENTRIES_MAX {
-            match send(BuiltIn::Forget(self, expires)).await {
-                Ok(SessionOutput::Resumed(SessionId(time))) => expires = ClusterTime(time),
-                _ => return,
+            match send(BuiltIn::Forget(self, expires)).await.ok().and_then(|it| it.as_expiry()) {
+                Some(time) => expires = time,
+                None => return,
             }
             sleep(runtime, TICK).await;
         }

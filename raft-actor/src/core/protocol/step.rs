@@ -11,7 +11,7 @@ use crate::{
     message::{
         AppendEntriesReply, AppendOutcome, InstallSnapshotReply, Message, ReadIndexReply, RequestVoteReply,
     },
-    types::{HardState, NodeId, Role, SenderIdentity, Term, Time},
+    types::{HardState, LogIndex, NodeId, Role, SenderIdentity, Term, Time},
 };
 
 /// The maximum increase of a node's term by messages within one `election_timeout_min`.
@@ -164,6 +164,30 @@ impl Protocol {
         self.apply_committed();
         self.evict_entries();
         mem::swap(&mut self.effects, effects);
+        if cfg!(debug_assertions) {
+            self.check_indexes();
+        }
+    }
+
+    /// Panics unless the indexes have the order on which all rules rely.
+    fn check_indexes(&self) {
+        let (purged, flushed, last) = (self.log.purged().index, self.log.flushed(), self.log.last().index);
+        let (applied, dispatched, committed) = (self.applied_index, self.dispatched_index, self.commit_index);
+        // The leader's snapshot replaces the log before its entries count as applied.
+        let applied_or_restored = if self.snapshots.restoring.is_some() { dispatched } else { applied };
+        let orders: [(&str, &[LogIndex]); 4] = [
+            ("purged, flushed, last", &[purged, flushed, last]),
+            ("purged, applied, dispatched", &[purged, applied_or_restored, dispatched]),
+            ("dispatched, committed, last", &[dispatched, committed, last]),
+            ("cleared, committed", &[self.leader_first.cleared, committed]),
+        ];
+        for (names, indexes) in orders {
+            assert!(
+                indexes.is_sorted(),
+                "node {}: the indexes {names} are out of order: {indexes:?}",
+                self.id
+            );
+        }
     }
 
     fn check_timeouts(&mut self, may_time_out: bool) {
@@ -337,7 +361,7 @@ impl Protocol {
         }
     }
 
-    /// Returns whether a message with a higher term raises this node's term.
+    /// Returns whether a message with a higher term raises this node's term. In Figure 2, every one does.
     fn raises_term(&self, message: &Message) -> bool {
         match message {
             // thesis §9.6: a pre-vote request and a granted pre-vote contain a term that no node has entered

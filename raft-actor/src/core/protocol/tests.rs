@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Action, Protocol};
+use super::{Action, Protocol, log::Cut};
 use crate::{
     config::Config,
     core::{Effect, Input, LogReader},
@@ -130,7 +130,7 @@ fn a_node_that_waits_for_the_flush_of_a_skip_asks_for_no_snapshot_after_it() {
     receive(&mut raft, Message::AppendEntries(append(vec![skip], 4)));
     assert_eq!(raft.readiness().needs_snapshot, Some(LogIndex(2)));
     flush(&mut raft);
-    assert_eq!(raft.readiness().needs_snapshot, Some(crate::message::Readiness::BEHIND));
+    assert!(raft.readiness().is_behind());
 }
 
 #[test]
@@ -274,4 +274,29 @@ fn the_log_waits_for_the_archive_only_while_there_is_room() {
     assert_eq!(purged_after(large, Input::FreeSpace { free_bytes: 1000, log_bytes: 9000 }), 3);
     assert_eq!([1 << 30, 2 << 30].map(|bytes| purged_after(large, Input::LogSize { bytes })), [0, 3]);
     assert_eq!([60 << 20, 70 << 20].map(|bytes| purged_after(small, Input::LogSize { bytes })), [0, 3]);
+}
+
+#[test]
+#[should_panic(expected = "a snapshot contradicts entry 2, which is committed (through 2)")]
+fn a_snapshot_replaces_no_log_that_is_committed_as_far() {
+    follower().log.truncate(Cut::AllForSnapshot(LogIndex(2)), LogIndex(2));
+}
+
+#[test]
+#[cfg(debug_assertions)]
+fn a_step_ends_with_a_check_of_the_indexes() {
+    let mistakes: [fn(&mut Protocol); 3] = [
+        |raft| raft.commit_index = LogIndex(9),
+        |raft| raft.applied_index = LogIndex(9),
+        |raft| raft.leader_first.cleared = LogIndex(9),
+    ];
+    for mistake in mistakes {
+        let step = || {
+            let mut raft = follower();
+            mistake(&mut raft);
+            raft.step(Time(1), Input::Tick)
+        };
+        let panic = std::panic::catch_unwind(step).unwrap_err();
+        assert!(panic.downcast_ref::<String>().unwrap().contains("out of order"));
+    }
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use super::{progress::Progress, snapshot_transfer::SnapshotTransfer, state::Protocol};
 use crate::{
     config::Config,
-    message::Readiness,
     types::{LogIndex, NodeId, Term, Time},
 };
 
@@ -82,7 +81,7 @@ impl Protocol {
             last_reply: peer.last_reply(),
             only_empty: peer.only_empty,
             is_ready: self.is_ready(peer),
-            is_blocked: peer.readiness.needs_snapshot == Some(Readiness::BLOCKED),
+            is_blocked: peer.readiness.is_blocked(),
             is_behind: self.is_peer_behind(peer),
             is_close,
             is_intact: !(is_rebuilding || peer.is_disconnected || peer.is_fenced),

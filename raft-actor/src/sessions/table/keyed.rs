@@ -31,6 +31,16 @@ impl<O> SessionOutput<O> {
         let SessionOutput::Opened(SessionId(millis @ 1..)) = self else { return None };
         Some(Duration::from_millis(*millis))
     }
+
+    /// The output of `Forget` for a key that stays although its output is retryable.
+    fn of_expiry(expires: ClusterTime) -> SessionOutput<O> {
+        SessionOutput::Resumed(SessionId(expires.0))
+    }
+
+    pub(crate) fn as_expiry(&self) -> Option<ClusterTime> {
+        let SessionOutput::Resumed(SessionId(time)) = self else { return None };
+        Some(ClusterTime(*time))
+    }
 }
 
 impl SessionTable {
@@ -62,7 +72,7 @@ impl SessionTable {
         done()
     }
 
-    /// If the key stays although its output is retryable, returns its expiry in `Resumed`. So this build's
+    /// If the key stays although its output is retryable, returns its expiry. So this build's
     /// `is_retryable` decides only the response, and never the state. Otherwise, returns the wait for room.
     pub(crate) fn forget_key<S: BatchStateMachine>(
         &mut self,
@@ -75,7 +85,7 @@ impl SessionTable {
         let kept =
             self.keys.forget(at.time, key, expires).filter(|it| it.output() != SKIPPED && is_retryable(it));
         match kept {
-            Some(receipt) => SessionOutput::Resumed(SessionId(receipt.expires().0)),
+            Some(receipt) => SessionOutput::of_expiry(receipt.expires()),
             None => SessionOutput::of_wait(self.keys.time_until_room(at.time, key)),
         }
     }

@@ -25,7 +25,7 @@
 
 use std::time::Duration;
 
-use super::state::Protocol;
+use super::{log::Cut, state::Protocol};
 use crate::{
     core::Effect,
     message::{IdentityMismatch, Message, RequestVoteReply},
@@ -42,7 +42,7 @@ impl Protocol {
     pub(super) fn join_if_yielded(&mut self) {
         let is_guess = self.log.last().index == LogIndex(1) && self.commit_index == LogIndex(0);
         if is_guess && self.has_yielded() && !self.is_retired() {
-            self.log.truncate(LogIndex(1));
+            self.log.truncate(Cut::From(LogIndex(1)), self.commit_index);
             self.identity.is_joining = true;
             self.report_repair("joins the cluster, because it is empty and the cluster exists".to_owned());
         }

@@ -99,12 +99,11 @@ impl Protocol {
         };
         let is_busy = self.declines_leadership() || self.applying.is_housekeeping;
         if is_busy || self.is_impaired || self.is_log_full() {
-            return Readiness { version, needs_snapshot: Some(Readiness::BLOCKED) };
+            return Readiness::blocked(version);
         }
-        let needed = self.needed_snapshot().filter(|_| self.is_new_enough());
-        Readiness {
-            version,
-            needs_snapshot: needed.or(self.is_behind(self.now).then_some(Readiness::BEHIND)),
+        match self.needed_snapshot().filter(|_| self.is_new_enough()) {
+            None if self.is_behind(self.now) => Readiness::behind(version),
+            needs_snapshot => Readiness { version, needs_snapshot },
         }
     }
 

@@ -16,7 +16,7 @@
 
 use std::time::Duration;
 
-use super::state::Protocol;
+use super::{log::Cut, state::Protocol};
 use crate::{
     core::Effect,
     entry::{Entry, Payload, SnapshotMeta},
@@ -114,7 +114,7 @@ impl Protocol {
         skip.is_decided = true;
         if !self.log.holds(first) && first.index > self.commit_index {
             let time = self.log.last_time();
-            self.log.truncate(first.index);
+            self.log.truncate(Cut::From(first.index), self.commit_index);
             let members = self.membership().end_of_first_layout();
             let payload = members.map_or(Payload::Noop, |members| Payload::Membership(Box::new(members)));
             self.log.append(vec![Entry::new(first, payload).with_time(time)].into());
@@ -177,7 +177,7 @@ impl Protocol {
         let Some(snapshot) = snapshot else { return };
         let last = snapshot.last;
         // As after a snapshot from the leader, the disk must remove the old log first.
-        self.log.truncate(self.log.purged().index.next());
+        self.log.truncate(Cut::AllForSnapshot(last.index), self.commit_index);
         self.persist();
         self.effects.push(Effect::Purge { through: last });
         self.log.restart_after(&snapshot);

@@ -65,8 +65,8 @@ impl Protocol {
     /// in order, unless the state machine fails and drops it.
     pub(super) fn apply_committed(&mut self) {
         self.take_first_snapshot();
-        // An entry must also be on this node's own disk. Otherwise, a crash could leave the state machine
-        // ahead of the log.
+        // Unlike in Figure 2, an entry must also be on this node's own disk. Otherwise, a crash could leave
+        // the state machine ahead of the log.
         let last = self.commit_index.min(self.log.flushed());
         if self.dispatched_index >= last {
             return;

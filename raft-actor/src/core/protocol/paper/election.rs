@@ -58,6 +58,7 @@ impl Protocol {
     /// Starts an election: increments the term, votes for this node, and requests votes from the other voters
     /// (Raft §5.2).
     pub(super) fn start_election(&mut self, leadership_transfer: bool) {
+        // Unlike in Figure 2, the first election after a restore raises the term by more than one.
         let Some(term) = self.next_term().map(|term| self.skip_terms(term)) else { return };
         self.elections.chosen_by = None;
         self.set_leader(None);
@@ -94,7 +95,7 @@ impl Protocol {
         self.send(from, Message::RequestVoteReply(RequestVoteReply { term, vote_granted, pre_vote: true }));
     }
 
-    /// Grants or denies a vote (Raft §5.2, §5.4.1).
+    /// Grants or denies a vote (Raft §5.2, §5.4.1). `can_vote` has the denials that Figure 2 lacks.
     ///
     /// The voter does not check whether the candidate or the voter itself is a member, because the log
     /// entry with the new members can arrive later than the request (thesis §4.2.2).
@@ -129,6 +130,8 @@ impl Protocol {
     /// log with the later last term is more up-to-date. If the last terms are equal, the longer log is more
     /// up-to-date.
     fn is_up_to_date(&self, request: &RequestVote) -> bool {
+        // Not in the paper: a cluster from a backup makes its indexes jump once, see `terms_after_restore`.
+        // A log that has jumped is ahead of one that has not, whatever their last terms.
         if let Some(is_ahead) = self.compare_skips(request.last_log_id) {
             return is_ahead;
         }

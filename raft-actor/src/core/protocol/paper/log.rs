@@ -13,6 +13,15 @@ use crate::{
     types::{ClusterTime, HardState, LogId, LogIndex},
 };
 
+/// The entries that [`Log::truncate`] removes.
+#[derive(Clone, Copy)]
+pub(super) enum Cut {
+    /// This entry and all later ones.
+    From(LogIndex),
+    /// All entries, because a snapshot up to this index replaces them. It contains the committed ones.
+    AllForSnapshot(LogIndex),
+}
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct Log {
     terms: TermMap,
@@ -150,8 +159,18 @@ impl Log {
         self.cache.push(entries);
     }
 
-    /// Removes the entry at `from` and all later entries.
-    pub(super) fn truncate(&mut self, from: LogIndex) {
+    /// Removes entries from the end. Nothing else does, so this is where a node refuses to lose an entry up
+    /// to `committed`.
+    pub(super) fn truncate(&mut self, cut: Cut, committed: LogIndex) {
+        let (from, replaced, cause) = match cut {
+            Cut::From(index) => (index, index, "the leader"),
+            Cut::AllForSnapshot(last) => (self.purged().index.next(), last, "a snapshot"),
+        };
+        assert!(
+            replaced > committed,
+            "{cause} contradicts entry {replaced}, which is committed (through {committed}); a disk has lost \
+             data or two clusters are mixed",
+        );
         assert!(from > self.purged().index, "cannot truncate from {from}: purged through {}", self.purged());
         if from > self.last().index {
             return;

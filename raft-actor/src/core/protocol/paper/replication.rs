@@ -5,13 +5,14 @@ use std::mem;
 use bytes::Bytes;
 
 use super::{
+    log::Cut,
     progress::Progress,
     state::{Protocol, RoleState},
 };
 use crate::{
     core::{Effect, LogReader},
     entry::{Entries, Entry, Payload},
-    message::{AppendEntries, AppendEntriesReply, AppendOutcome, Message, PART_BYTES, Readiness},
+    message::{AppendEntries, AppendEntriesReply, AppendOutcome, Message, PART_BYTES},
     types::{ClusterTime, LogId, LogIndex, NodeId, Role, SenderIdentity},
 };
 
@@ -160,6 +161,8 @@ impl Protocol {
         // The peer must be able to check the previous entry, so that its log never has a gap.
         let prev = peer.next_index().previous();
         let Some(prev_term) = self.log.terms().term_at(prev) else { return };
+        // Unlike `leaderCommit` in Figure 2, this can be below the commit index: with `skip_panics`, it ends at
+        // what this leader has applied. A lower value only delays the follower.
         let leader_commit = self.commit_for(LogIndex(prev.0 + entries.len() as u64));
         let append = AppendEntries {
             term: self.term(),
@@ -208,7 +211,8 @@ impl Protocol {
         }
         peer.responded(*now, config.election_timeout_max);
         peer.readiness = reply.readiness;
-        peer.is_behind = peer.readiness.needs_snapshot.take_if(|it| *it == Readiness::BEHIND).is_some();
+        peer.is_behind = reply.readiness.is_behind();
+        peer.readiness.needs_snapshot.take_if(|_| peer.is_behind);
         if reply.fenced && !peer.is_fenced {
             effects.push(Effect::PeerFenced { peer: from });
             let action = format!("completes the log of node {from}, because it has lost entries");
@@ -314,12 +318,14 @@ impl Protocol {
         self.following.round = request.round;
 
         let prev = request.prev_log_id;
-        // Purged entries were committed, so every leader has the same ones (Raft §5.4).
+        // Figure 2 would reject an entry that the log lacks. But purged entries were committed, so every
+        // leader has the same ones (Raft §5.4).
         let is_purged = prev.index < self.log.purged().index;
         if is_purged && self.is_contradicted_by(last_through(&request, self.log.purged().index)) {
             return;
         }
         if self.skip.is_some() {
+            // Not in Figure 2: the indexes of a restored cluster jump, see `terms_after_restore`.
             self.follow_skip(prev);
         }
         // ANCHOR: same-log
@@ -358,15 +364,7 @@ impl Protocol {
             if self.is_contradicted_by(entries[start].id) {
                 return false;
             }
-            assert!(
-                first > self.commit_index,
-                "node {}: the leader of term {} contradicts entry {first}, which is committed (through {}); \
-                 a disk has lost data or two clusters are mixed",
-                self.id,
-                request.term,
-                self.commit_index,
-            );
-            self.log.truncate(first);
+            self.log.truncate(Cut::From(first), self.commit_index);
         }
         self.log.append(entries.slice(start, entries.len()));
         true

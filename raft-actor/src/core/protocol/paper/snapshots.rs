@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::{
+    log::Cut,
     progress::Progress,
     snapshot_transfer::SnapshotTransfer,
     state::{Protocol, ReceivedSnapshot, RoleState, SnapshotFailure, Snapshots},
@@ -411,18 +412,11 @@ impl Protocol {
             self.commit_to(last.index);
             return self.finish_install();
         }
-        assert!(
-            last.index > self.commit_index,
-            "node {}: the snapshot of {last} contradicts the log, which is committed through {}; a disk has \
-             lost data or two clusters are mixed",
-            self.id,
-            self.commit_index,
-        );
         if self.role() != Role::Follower {
             // This node cannot win the election, because its log lacks a committed entry.
             self.become_follower(self.term(), None);
         }
-        self.log.truncate(self.log.purged().index.next());
+        self.log.truncate(Cut::AllForSnapshot(last.index), self.commit_index);
         // The disk must first remove the old log, then record where the new log begins, and only then do
         // later writes. So the removal is a separate write.
         self.persist();
