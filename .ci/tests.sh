@@ -2,8 +2,8 @@
 
 # What the README's command omits.
 slow_targets=(--test slow --test docs --bin template --bin booking)
-older_upgrades='test(long::upgrade::older_releases::)'
-shrinking='test(long::simulate::)'
+older_upgrades='test(operations::upgrade::older_releases::)'
+shrinking='test(operations::simulate::)'
 other_languages='test(other_languages::)'
 # Each takes minutes, and a shorter test in another step covers the same feature in another form of state.
 under_load='test(a_sharded_rolling_upgrade_loses_no_write) or test(a_cloned_state_survives_failing_system_calls)

@@ -1,6 +1,6 @@
 //! Programs that were made for etcd work with the service. They are in the folder `clients`.
 //!
-//! `PYTHON` selects the interpreter. There are slower tests in `long/clients.rs`.
+//! `PYTHON` selects the interpreter. There are slower tests in `operations/clients.rs`.
 
 use std::{
     env,

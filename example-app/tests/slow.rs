@@ -8,14 +8,16 @@ mod bad_builds;
 mod clients;
 mod cluster_command;
 mod compaction;
+#[cfg(target_os = "linux")]
+mod environment;
 mod first_release;
 mod health;
 mod init;
-mod long;
 mod lost_disk;
 mod member_changes;
 mod membership;
 mod operate;
+mod operations;
 mod placement;
 mod removed_node;
 mod scheduled_backups;
@@ -24,8 +26,6 @@ mod setting_forms;
 mod sharded;
 mod sharded_backup;
 mod stored_data;
-#[cfg(target_os = "linux")]
-mod surroundings;
 mod witness;
 
 use raft_harness::{example as harness, ports};

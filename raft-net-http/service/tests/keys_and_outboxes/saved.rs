@@ -12,7 +12,11 @@ use super::{
 use crate::support::eventually;
 
 fn fixture(form: Form) -> String {
-    format!("{}/tests/till/{}-1.backup", env!("CARGO_MANIFEST_DIR"), format!("{form:?}").to_lowercase())
+    format!(
+        "{}/tests/keys_and_outboxes/{}-1.backup",
+        env!("CARGO_MANIFEST_DIR"),
+        format!("{form:?}").to_lowercase()
+    )
 }
 
 fn assert_whole(form: Form, backup: &str) {

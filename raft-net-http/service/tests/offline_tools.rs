@@ -1,4 +1,4 @@
-//! An auction house after its first release: drills, exports, replays, migrations and erasure.
+//! Exports, replays, conversions, drills and erasure, with an auction house after its first release.
 
 mod archives;
 mod conversions;

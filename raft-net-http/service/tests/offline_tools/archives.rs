@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 use super::{house::*, *};
 use crate::support::{connect, eventually, exchange};
 
-const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/second_year/archive-1");
+const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/offline_tools/archive-1");
 
 struct Running<S, M: BatchStateMachine> {
     raft: Service<S, M>,

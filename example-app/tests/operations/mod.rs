@@ -1,4 +1,4 @@
-//! Tests that take longer than a few seconds each.
+//! Whole procedures and failures under load, such as upgrades, repairs and growth. Each takes a while.
 
 mod clients;
 mod connections;
