@@ -83,7 +83,9 @@ pub(crate) fn summarize(cluster: &Cluster, health: &Health) -> Summary {
         None if group.leader.is_some() || !problems.keys().copied().all(advice::is_down) => {
             meaning.push("Writes fail.".to_owned());
         }
-        None if advice.is_some() => meaning.push("No acknowledged write is lost.".to_owned()),
+        None if advice.is_some() => {
+            meaning.push("No acknowledged write is lost if a quorum returns with its data.".to_owned());
+        }
         None => {
             meaning.push("An election usually takes less than a second.".to_owned());
             meaning.extend(empty_voters(cluster));

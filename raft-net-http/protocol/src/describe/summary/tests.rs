@@ -164,8 +164,8 @@ fn a_cluster_without_a_leader_says_what_to_do() {
         }
         cluster(reports).summary
     };
-    let expected = "There is no leader. Nodes 2 and 3 do not respond. No acknowledged write is lost. \
-                    Start any one of the nodes 2 and 3 with its data.";
+    let expected = "There is no leader. Nodes 2 and 3 do not respond. No acknowledged write is lost if a \
+                    quorum returns with its data. Start any one of the nodes 2 and 3 with its data.";
     assert_eq!(without_leader(&[1, 2, 3], &[2, 3]), expected);
     let summary = without_leader(&[1, 2], &[2]);
     assert!(summary.ends_with("Start node 2 with its data."), "{summary}");
