@@ -28,6 +28,9 @@ const TOGETHER_MS: u64 = 10_000;
 /// when a machine is busy.
 const PAUSE_MS: u64 = 250;
 
+/// If a node has a leader again within this time, in milliseconds, the story mentions only the election.
+const ELECTION_MS: u64 = 5_000;
+
 /// An outage that began longer before an election than this, in milliseconds, is not its cause.
 const OUTAGE_MAX_MS: u64 = 60_000;
 
@@ -112,6 +115,8 @@ pub fn is_notable(change: &EventKind) -> bool {
 struct Teller {
     sentences: Vec<Sentence>,
     leader: Option<(Term, NodeId)>,
+    /// The leader that each node knows.
+    known_leaders: BTreeMap<NodeId, NodeId>,
     members: Option<(LogId, Membership)>,
     /// The nodes that do not respond to the leader, and since when.
     silent: BTreeMap<NodeId, u64>,
@@ -125,8 +130,10 @@ impl Teller {
         let text = match &event.change {
             // The new leader reports this first. If it has restarted since, the others still know it.
             EventKind::RoleChanged { term, leader: Some(leader), .. } => {
+                self.known_leaders.insert(node, *leader);
                 return self.elected(event.time, *term, *leader, before);
             }
+            EventKind::RoleChanged { leader: None, .. } => return self.leader_lost(event, after),
             EventKind::PeerUnresponsive { peer } => {
                 let soon = after.iter().take_while(|later| later.time < event.time + PAUSE_MS);
                 let is_pause =
@@ -208,6 +215,21 @@ impl Teller {
         let has_votes = !votes.is_empty();
         let election = has_votes.then_some(Election { term, leader, previous, started, votes, won });
         self.push(Sentence { time: won, text, election });
+    }
+
+    /// Only a leader reports silent nodes, so nothing else shows the failure that ends a quorum.
+    fn leader_lost(&mut self, event: &ChangeEvent, after: &[ChangeEvent]) {
+        let node = event.node;
+        let Some(leader) = self.known_leaders.remove(&node) else { return };
+        let soon = after.iter().take_while(|later| later.time < event.time + ELECTION_MS);
+        let is_over = soon.filter(|later| later.node == node).any(|later| {
+            matches!(later.change, EventKind::RoleChanged { leader: Some(_), .. } | EventKind::Stopped { .. })
+        });
+        match is_over {
+            true => {}
+            false if leader == node => self.say(event.time, format!("Node {node} no longer leads.")),
+            false => self.say(event.time, format!("Node {node} has lost its leader, node {leader}.")),
+        }
     }
 
     /// Returns when the nodes lost the previous leader.

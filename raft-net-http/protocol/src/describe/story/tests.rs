@@ -64,6 +64,19 @@ fn the_time_without_a_leader_begins_at_the_last_message_of_a_frozen_one() {
 }
 
 #[test]
+fn the_loss_of_a_leader_is_mentioned_unless_an_election_soon_succeeds() {
+    let follows = |leader| EventKind::RoleChanged { role: Role::Follower, term: Term(2), leader };
+    let mut events = election(1000, 2, 1, &[2, 3]);
+    events.push((1020, 3, follows(Some(NodeId(1)))));
+    let lost =
+        |node| [events.clone(), vec![(5000, node, follows(None)), (5600, node, follows(None))]].concat();
+    assert_eq!(texts(&story(lost(3)))[1..], ["Node 3 has lost its leader, node 1."]);
+    assert_eq!(texts(&story(lost(1)))[1..], ["Node 1 no longer leads."]);
+    let count = |time| texts(&story([lost(3), election(time, 3, 3, &[2])].concat())).len();
+    assert_eq!((count(6000), count(5000 + ELECTION_MS)), (2, 3));
+}
+
+#[test]
 fn a_leader_that_has_restarted_is_still_known() {
     let mut events = election(1000, 2, 1, &[2, 3]);
     events.retain(|(_, node, _)| *node != 1);
