@@ -160,7 +160,7 @@ fn only_the_table_of_releases_names_commits() {
         for (number, line) in (1..).zip(page.text.lines()) {
             let line = line.replace("[..]", "cut");
             for commit in line.split(|it: char| !it.is_alphanumeric()).filter(is_commit) {
-                if page.path == "docs/src/operations/upgrade.md" && line.starts_with("| 0.") {
+                if page.path == "docs/src/operations/upgrade-notes.md" && line.starts_with("| 0.") {
                     in_table.push(commit.to_owned());
                 } else {
                     problems.push(format!("{}:{number}: replace {commit} with a release number", page.path));
