@@ -86,6 +86,11 @@ fn the_bank_responds_alike_with_actix_web_and_with_axum() {
 }
 
 #[test]
+fn the_bank_applies_a_retry_once() {
+    check_session(program("bank"), &session_of(&read("docs/src/guides/retries.md")));
+}
+
+#[test]
 fn the_template_reserves_seats() {
     let page = read("example-app/template/README.md");
     let settings = page.lines().find(|line| line.starts_with("export ")).expect("the page has settings");
