@@ -1,4 +1,4 @@
-"""Follows "Run it in Kubernetes" in the book, with its subsections."""
+"""Follows "Deploy in Kubernetes" in the book."""
 
 import os
 from collections.abc import Iterator
@@ -35,7 +35,7 @@ def wait_until_healthy(pods: int = 3) -> None:
 
 
 def follow(heading: str) -> None:
-    for command in book.commands(heading):
+    for command in book.commands(heading, book.KUBERNETES):
         run(command)
 
 
@@ -47,7 +47,7 @@ def waiting_pods() -> Iterator[str]:
         wait_for(f"kubectl get pod raft-{pod} --output {has_started} | grep -x true", 120)
         wait_for(f"kubectl logs raft-{pod} | grep 'raftctl init'")
     run("kubectl wait --for condition=Ready=false --timeout 5s pod raft-1 raft-2 raft-3")
-    *_start_pods, forward, init = book.commands("Run it in Kubernetes")
+    *_start_pods, forward, init = book.commands("Start the pods", book.KUBERNETES)
     forwarder = start("port-forward", f"exec {forward.removesuffix(' &')}")
     try:
         wait_for("curl --fail --no-progress-meter --cacert certs/client/ca.pem https://localhost:7001/livez")
@@ -61,7 +61,7 @@ def waiting_pods() -> Iterator[str]:
 def each_pod_needs_its_own_machine() -> None:
     edit_manifest()
     Path("backups.env").write_text("RAFT_BACKUP_TO=/backups\n")
-    *start_pods, _forward, _init = book.commands("Run it in Kubernetes")
+    *start_pods, _forward, _init = book.commands("Start the pods", book.KUBERNETES)
     for command in start_pods:
         run(command)
     run("echo $(kubectl get service store --output jsonpath={.spec.clusterIP}) store >>/etc/hosts")
