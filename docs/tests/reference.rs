@@ -18,6 +18,48 @@ const PAGES: [&str; 5] = ["cli", "configuration", "errors", "http-api", "metrics
 /// The files that define errors.
 const ERRORS: [&str; 6] = ["error", "membership", "transfer_error", "storage", "node/recovery", "shards/map"];
 
+/// The tables of settings: the subject of each, and its keys.
+const SETTINGS: [(&str, &str); 12] = [
+    ("identity", "cluster_id node_id data members join restore witness witnesses priorities"),
+    ("addresses and access", "address peer_address client_addresses certs public_certs tokens insecure"),
+    ("the process", "http_workers body_bytes_max trace"),
+    (
+        "self-repair",
+        "self_repair voters voter_timeout voters_return promotion_lag_max scrub_bytes_per_second \
+         digest_interval_ms",
+    ),
+    (
+        "timing",
+        "heartbeat_interval_ms election_timeout_min_ms election_timeout_max_ms request_timeout_ms \
+         lease_reads clock_drift_percent_max",
+    ),
+    ("starts and stops", "notify_systemd drain_period_ms shutdown_timeout_ms"),
+    (
+        "clients",
+        "client_routes client_batches forward_writes idle_timeout_ms uniform_json upload_bytes_max \
+         feed_history pending_writes_max pending_write_bytes_max pending_reads_max",
+    ),
+    (
+        "idempotency keys",
+        "idempotency_key_lifetime idempotency_keys_max idempotency_user_keys_max fair_key_limits \
+         packed_keys",
+    ),
+    ("the state machine", "command_bytes_max version_max apply_inline skip_panics"),
+    (
+        "replication",
+        "append_entries_max append_bytes_max inflight_max inflight_bytes_max log_cache_bytes_max",
+    ),
+    (
+        "snapshots",
+        "snapshot_entries snapshot_bytes trailing_entries initial_snapshot snapshot_chunk_bytes \
+         snapshot_bytes_per_second large_state_bytes interrupt_leader_tasks",
+    ),
+    (
+        "backups",
+        "backup_to backup_interval backup_keep backup_holds_outboxes log_archive archive_interval drill",
+    ),
+];
+
 /// Returns the documentation of each field or variant of a type as one line, in the order of the source.
 fn documented(source: &str, item: &str) -> Vec<(String, String)> {
     let mut members = Vec::new();
@@ -76,8 +118,8 @@ fn default_of(setting: &Definition) -> String {
 }
 
 /// Returns the keys that a node reads, with their help texts. The page explains the units once.
-fn settings(definitions: &[Definition]) -> String {
-    let rows = definitions.iter().map(|setting| {
+fn settings<'a>(definitions: impl IntoIterator<Item = &'a Definition>) -> String {
+    let rows = definitions.into_iter().map(|setting| {
         let about = setting.about.replace('\n', " ");
         let meaning = without(&about, &[", in milliseconds", ", in bytes per second", ", in bytes"]);
         [format!("`{}`", setting.name), default_of(setting), meaning]
@@ -196,8 +238,10 @@ fn meaning(option: &Arg) -> String {
 
 fn generated(name: &str) -> String {
     let raftctl = raftctl::commands::command_line;
+    if let Some((_, keys)) = SETTINGS.iter().find(|(subject, _)| name == format!("settings for {subject}")) {
+        return settings(keys.split(' ').map(|key| DEFINITIONS.iter().find(|it| it.name == key).expect(key)));
+    }
     match name {
-        "settings" => settings(DEFINITIONS),
         "settings of the example application" => {
             settings(&example_app::settings::definitions()[DEFINITIONS.len()..])
         }
@@ -240,6 +284,24 @@ fn every_generated_table_is_current() {
         let path = format!("docs/src/reference/{page}.md");
         assert_current(&path, &current(&read(&path)));
     }
+}
+
+#[test]
+fn every_setting_is_in_one_table() {
+    let page = read("docs/src/reference/configuration.md");
+    let (_, tables) = page.split_once("\n## All settings\n").expect("the section exists");
+    let rows = tables.lines().take_while(|line| !line.starts_with("## "));
+    let shown = Vec::from_iter(rows.filter_map(|row| row.strip_prefix("| `")?.split('`').next()));
+    let defined = Vec::from_iter(DEFINITIONS.iter().map(|setting| setting.name));
+    let sorted = |mut keys: Vec<_>| {
+        keys.sort_unstable();
+        keys
+    };
+    assert_eq!(sorted(shown.clone()), sorted(defined.clone()), "add the setting to `SETTINGS`");
+    // The page says which settings are fields of `Config`.
+    let [shown, defined] =
+        [shown, defined].map(|keys| Vec::from_iter(keys.into_iter().skip_while(|key| *key != "self_repair")));
+    assert_eq!(sorted([shown, vec!["public_certs"]].concat()), sorted(defined));
 }
 
 #[test]
