@@ -1,6 +1,6 @@
 //! Checks the files for Prometheus and Grafana.
 
-use raft_actor::internal::PROBLEM_NAMES;
+use raft_actor::{internal::PROBLEM_NAMES, status::Cause};
 use raft_actor_admin::metrics::METRICS;
 use serde_json::Value;
 
@@ -62,25 +62,27 @@ fn a_metric_that_does_not_exist_is_found() {
 }
 
 #[test]
-fn every_alert_is_tested_and_every_alert_and_cause_is_explained() {
+fn every_alert_is_tested_and_explained() {
     let (tests, page) = (read("docs/tests/alerts.yml"), read("docs/src/operations/monitoring.md"));
     let rules = read("docs/src/operations/monitoring/alerts.yml");
     for alert in rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
         assert!(tests.contains(&format!("\"{alert}\"")) && page.contains(&format!("`{alert}`")), "{alert}");
     }
-    for (_, name) in raft_actor::status::Cause::NAMES {
-        assert!(page.contains(&format!("`{name}`")), "{name}");
-    }
 }
 
 #[test]
-fn the_tables_of_alarms_have_exactly_the_listed_problems() {
-    let page = read("docs/src/operations/monitoring.md");
-    let section = page.split("\n## ").find(|it| it.starts_with("Alarms\n")).expect("the section exists");
-    let first_cells = section.lines().filter_map(|line| line.strip_prefix('|')?.split('|').next());
-    let mut explained = Vec::from_iter(first_cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)));
+fn one_table_has_exactly_the_listed_problems_each_with_an_action() {
+    let page = read("docs/src/reference/problems.md");
+    let table = page.split("\n## ").find(|it| it.starts_with("All problems\n")).expect("the section exists");
+    let mut explained = Vec::new();
+    for row in table.lines().filter(|line| line.starts_with("| `")) {
+        let cells = Vec::from_iter(row.trim_matches('|').split('|').map(str::trim));
+        assert!(cells.len() == 4 && !cells.contains(&""), "{row}");
+        explained.extend(cells[0].split('`').skip(1).step_by(2));
+    }
+    let causes = Vec::from_iter(Cause::NAMES.iter().map(|(_, name)| *name));
     let of_example = ["store_full", "store_corrupt"];
-    let mut listed = [PROBLEM_NAMES, &of_example].concat();
+    let mut listed = [PROBLEM_NAMES, &causes, &of_example].concat();
     explained.sort_unstable();
     listed.sort_unstable();
     assert_eq!(explained, listed);

@@ -77,7 +77,7 @@ pub struct HealthReport {
 #[non_exhaustive]
 pub struct Finding {
     /// The name of a [`Cause`], of an alarm or of a [notice](Evidence::notices), or of another finding
-    /// such as `no_quorum`. The chapter on monitoring lists them all.
+    /// such as `no_quorum`. "Problems of health" in the book lists them all.
     pub name: String,
     /// The nodes that have the problem.
     pub nodes: Vec<NodeId>,
