@@ -161,8 +161,8 @@ impl Protocol {
         // The peer must be able to check the previous entry, so that its log never has a gap.
         let prev = peer.next_index().previous();
         let Some(prev_term) = self.log.terms().term_at(prev) else { return };
-        // Unlike `leaderCommit` in Figure 2, this can be below the commit index: with `skip_panics`, it ends at
-        // what this leader has applied. A lower value only delays the follower.
+        // Unlike `leaderCommit` in Figure 2, this can be below the commit index: with `skip_panics`, it ends
+        // at what this leader has applied. A lower value only delays the follower.
         let leader_commit = self.commit_for(LogIndex(prev.0 + entries.len() as u64));
         let append = AppendEntries {
             term: self.term(),
