@@ -1,7 +1,8 @@
 # The steps that format, lint and build the code and its documentation.
 
 # Nothing in the main workspace builds these. The fuzz targets of all packages share one workspace.
-separate_workspaces=(*/benches/*/Cargo.toml raft-actor/fuzz/Cargo.toml docs/sqlite/Cargo.toml)
+separate_workspaces=(*/benches/*/Cargo.toml raft-actor/fuzz/Cargo.toml docs/sqlite/Cargo.toml
+    example-app/composed/Cargo.toml)
 
 # With an example among the targets, cargo resolves features as for the lints, and reuses their dependencies.
 documented=(--lib --bin raft-storage --bin mutants --example simulate)
