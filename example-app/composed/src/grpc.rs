@@ -14,7 +14,7 @@ pub use self::{
 };
 
 mod proto {
-    #![allow(unused_qualifications, reason = "the code is generated")]
+    #![allow(unused_qualifications, clippy::all, clippy::too_many_lines, reason = "the code is generated")]
     tonic::include_proto!("composed.v1");
 }
 

@@ -1,4 +1,4 @@
-//! The two tables of a file. redb verifies its checksums only when it opens a file, so each value has its own.
+//! The two tables of a file. redb verifies its checksums only when it opens a file, so values have their own.
 
 use std::ops::RangeInclusive;
 
