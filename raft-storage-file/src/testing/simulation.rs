@@ -1,6 +1,6 @@
 //! The storage of a simulated node: a [`FileLog`] and [`FileSnapshots`] on a [`SimulatedDisk`]. Pass it to a
 //! [`Simulation`](raft_actor_testkit::simulation::Simulation) as its disks. A sharded node gets a
-//! [`SharedGroupStorage`].
+//! [`SharedGroupStorage`]. [`CustomStorage`] puts your own storage on the same disk.
 
 use std::{
     any::Any,
@@ -115,6 +115,11 @@ impl Disk for SimulatedStorage {
         true
     }
 
+    fn fail_after(&self, calls: u64) -> bool {
+        self.disk().fail_after(calls, io::ErrorKind::Other);
+        true
+    }
+
     fn repair(&self) -> bool {
         let files: Arc<dyn crate::disk::Disk> = Arc::new(self.disk().clone());
         files.create_folder(Path::new(NODE)).is_ok() && repair(&files, Path::new(NODE), true).is_ok()
@@ -187,6 +192,78 @@ impl Disk for SimulatedStorage {
         disk.fail_after(NEVER, io::ErrorKind::Other);
         disk.fail_once(NEVER, io::ErrorKind::Other);
         disk.set_bytes_max(None);
+    }
+}
+
+/// The disk of a simulated machine with your own storage, for
+/// [`power_cuts::check`](raft_actor_testkit::suite::power_cuts::check) and simulations. It flips no bits.
+///
+/// ```no_run
+/// # use std::{error::Error, sync::Arc};
+/// # use raft_actor::{runtime::SharedRuntime, storage::{StorageError, Storages}};
+/// # use raft_actor_testkit::suite::power_cuts;
+/// # use raft_storage_file::{disk::*, simulated_disk::SimulatedDisk, simulation::CustomStorage};
+/// # use redb::{BackendError, Database};
+/// # fn my_storages(_: Database, _: &SharedRuntime) -> Result<Storages, StorageError> { unimplemented!() }
+/// #[derive(Debug)]
+/// struct File(Arc<dyn DiskFile>);
+///
+/// impl redb::StorageBackend for File {
+///     fn len(&self) -> Result<u64, BackendError> { Ok(self.0.size()?) }
+///     fn read(&self, at: u64, out: &mut [u8]) -> Result<(), BackendError> { Ok(self.0.read_at(at, out)?) }
+///     fn write(&self, at: u64, data: &[u8]) -> Result<(), BackendError> { Ok(self.0.write_at(at, data)?) }
+///     fn set_len(&self, bytes: u64) -> Result<(), BackendError> { Ok(self.0.set_size(bytes)?) }
+///     fn sync_data(&self) -> Result<(), BackendError> { Ok(self.0.sync_data()?) }
+/// }
+///
+/// fn database(disk: &SimulatedDisk) -> Result<Database, Box<dyn Error + Send + Sync>> {
+///     let file = disk.open("/db".as_ref()).or_else(|_| disk.create("/db".as_ref()))?;
+///     disk.sync_folder("/".as_ref())?;
+///     Ok(Database::builder().create_with_backend(File(file))?)
+/// }
+///
+/// power_cuts::check(|_| {
+///     Arc::new(CustomStorage::new(|disk, runtime| {
+///         my_storages(database(disk).map_err(StorageError::engine)?, runtime)
+///     }))
+/// });
+/// ```
+pub struct CustomStorage<F> {
+    files: SimulatedStorage,
+    open: F,
+}
+
+impl<F: Fn(&SimulatedDisk, &SharedRuntime) -> Result<Storages, StorageError>> CustomStorage<F> {
+    /// Creates an empty disk. `open` runs at each start. The storages must access their files only through
+    /// [`crate::disk::Disk`], and start no threads of their own.
+    pub fn new(open: F) -> CustomStorage<F> {
+        CustomStorage { files: SimulatedStorage::new(0), open }
+    }
+}
+
+impl<F> Disk for CustomStorage<F>
+where
+    F: Fn(&SimulatedDisk, &SharedRuntime) -> Result<Storages, StorageError> + Send + Sync + 'static,
+{
+    fn open(&self, _: NodeId, runtime: &SharedRuntime) -> Result<Storages, StorageError> {
+        let disk = self.files.disk().clone();
+        (self.open)(&disk, runtime)
+    }
+
+    fn cut_power(&self, chance: u64) {
+        self.files.cut_power(chance);
+    }
+
+    fn inject(&self, fault: DiskFault, chance: u64) -> bool {
+        !matches!(fault, DiskFault::BitFlips | DiskFault::NoSpace) && self.files.inject(fault, chance)
+    }
+
+    fn fail_after(&self, calls: u64) -> bool {
+        self.files.fail_after(calls)
+    }
+
+    fn end_faults(&self) {
+        self.files.end_faults();
     }
 }
 

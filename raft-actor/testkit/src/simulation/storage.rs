@@ -54,6 +54,13 @@ pub trait Disk: Send + Sync + 'static {
     /// Starts a fault. Returns false if this disk does not support it.
     fn inject(&self, fault: DiskFault, chance: u64) -> bool;
 
+    /// Lets this number of calls that change a file succeed, and fails all later ones until the next power
+    /// cut. Returns false if this disk does not support it, which is the default.
+    fn fail_after(&self, calls: u64) -> bool {
+        let _ = calls;
+        false
+    }
+
     /// Repairs the disk of a node that refuses to start after bit flips. The disk keeps the intact data and
     /// fences the node with [`HardState::fenced`](raft_actor::types::HardState::fenced). Returns false if the
     /// disk does not support repairs, or if no data can be saved. Then the simulation replaces the node. The

@@ -1,6 +1,6 @@
 //! Conformance suite for [`LogStorage`]: one check per rule of its contract.
 //!
-//! [`check`] runs all checks. For each check, it calls `fresh` to create a new, empty storage. `fresh`
+//! [`check_strict`] runs all checks. For each check, it calls `fresh` to create a new, empty storage. `fresh`
 //! returns a function that opens this storage. The suite calls that function several times, and each time
 //! drops the open storage first. `block_on` runs a future to completion on your runtime.
 //!
@@ -17,22 +17,26 @@
 //! );
 //! ```
 
+mod strict;
+
 use std::{future::Future, pin::Pin};
 
 use bytes::Bytes;
 
+pub use self::strict::check_strict;
+use super::samples::assert_same;
 use raft_actor::{
     entry::{Entries, Entry, LogState, LogWrite, Payload, TermMap},
     membership::Membership,
-    storage::{LogStorage, StorageError},
+    storage::LogStorage,
     types::{HardState, LogId, LogIndex, NodeId, Term},
 };
 
 /// A future that stays on one thread.
 pub type LocalFuture<'a> = Pin<Box<dyn Future<Output = ()> + 'a>>;
 
-/// Checks a storage against the whole contract. Prints the name of each check before running it, and panics
-/// if a check fails.
+/// Checks the required methods. Prints the name of each check before running it, and panics if a check fails.
+/// [`check_strict`] checks more.
 pub fn check<L, Open>(fresh: impl Fn() -> Open, block_on: impl Fn(LocalFuture<'_>))
 where
     L: LogStorage,
@@ -85,8 +89,8 @@ async fn reopened<L: LogStorage>(reopen: &mut impl AsyncFnMut() -> L, log: L, mo
 }
 
 /// Writes to the storage and to the model.
-async fn write<L: LogStorage>(log: &mut L, model: &mut Model, writes: &[LogWrite]) {
-    log.write(writes).await.expect("a valid write succeeds");
+pub(super) async fn write<L: LogStorage + ?Sized>(log: &mut L, model: &mut Model, writes: &[LogWrite]) {
+    log.write(writes).await.expect("a write succeeds if it leaves no gap after its truncation");
     for write in writes {
         model.write(write);
     }
@@ -98,7 +102,7 @@ fn command(index: u64, term: u64) -> Entry {
     Entry::new(LogId::new(Term(term), LogIndex(index)), payload)
 }
 
-fn commands(from: u64, to: u64, term: u64) -> Vec<Entry> {
+pub(super) fn commands(from: u64, to: u64, term: u64) -> Vec<Entry> {
     (from..=to).map(|index| command(index, term)).collect()
 }
 
@@ -108,33 +112,33 @@ fn membership(index: u64, term: u64, nodes: u64) -> Entry {
     Entry::new(LogId::new(Term(term), LogIndex(index)), Payload::Membership(Box::new(membership)))
 }
 
-fn term_and_vote(term: u64, vote: Option<u64>) -> LogWrite {
+pub(super) fn term_and_vote(term: u64, vote: Option<u64>) -> LogWrite {
     let hard_state = Some(HardState { term: Term(term), voted_for: vote.map(NodeId), fence: None });
     LogWrite { hard_state, ..LogWrite::default() }
 }
 
-fn append(entries: Vec<Entry>) -> LogWrite {
+pub(super) fn append(entries: Vec<Entry>) -> LogWrite {
     LogWrite { entries: entries.into(), ..LogWrite::default() }
 }
 
-fn truncate(from: u64, entries: Vec<Entry>) -> LogWrite {
+pub(super) fn truncate(from: u64, entries: Vec<Entry>) -> LogWrite {
     LogWrite { truncate_from: Some(LogIndex(from)), ..append(entries) }
 }
 
 /// The expected contents of the storage, in the simplest possible representation.
 #[derive(Clone, Debug, Default)]
-struct Model {
-    hard_state: HardState,
-    purged: LogId,
-    entries: Vec<Entry>,
+pub(super) struct Model {
+    pub(super) hard_state: HardState,
+    pub(super) purged: LogId,
+    pub(super) entries: Vec<Entry>,
 }
 
 impl Model {
-    fn last(&self) -> LogId {
+    pub(super) fn last(&self) -> LogId {
         self.entries.last().map_or(self.purged, |entry| entry.id)
     }
 
-    fn write(&mut self, write: &LogWrite) {
+    pub(super) fn write(&mut self, write: &LogWrite) {
         self.hard_state = write.hard_state.unwrap_or(self.hard_state);
         if let Some(from) = write.truncate_from {
             self.entries.retain(|entry| entry.id.index < from);
@@ -142,12 +146,12 @@ impl Model {
         self.entries.extend(write.entries.iter().cloned());
     }
 
-    fn purge(&mut self, through: LogId) {
+    pub(super) fn purge(&mut self, through: LogId) {
         self.purged = through;
         self.entries.retain(|entry| entry.id.index > through.index);
     }
 
-    async fn check<L: LogStorage>(&self, log: &mut L, state: &LogState) {
+    pub(super) async fn check<L: LogStorage + ?Sized>(&self, log: &mut L, state: &LogState) {
         let terms = TermMap::new(self.purged);
         let mut expected = LogState { hard_state: self.hard_state, terms, ..LogState::default() };
         self.entries.iter().for_each(|entry| expected.push(entry));
@@ -156,11 +160,15 @@ impl Model {
             "the tail contains the newest entries: {:?}",
             state.tail
         );
-        assert_eq!(LogState { tail: Entries::empty(), incarnation: 0, ..state.clone() }, expected);
+        assert_eq!(state.hard_state, self.hard_state, "`recover` returns the last written hard state");
+        let found = LogState { tail: Entries::empty(), incarnation: 0, ..state.clone() };
+        assert_eq!(found, expected, "`recover` returns the log after all completed writes and purges");
         if let (Some(first), Some(last)) = (self.entries.first(), self.entries.last()) {
             let all =
                 log.read(first.id.index, last.id.index, u64::MAX).await.expect("the entries can be read");
-            assert_eq!(*all, *self.entries);
+            if *all != *self.entries {
+                assert_same(&*all, &*self.entries, "`read` returns the entries as they were written");
+            }
         }
     }
 }
@@ -169,8 +177,7 @@ impl Model {
 async fn a_new_storage_is_empty<L: LogStorage>(reopen: &mut impl AsyncFnMut() -> L) {
     let (log, state) = open(reopen).await;
     let incarnation = state.incarnation;
-    assert_eq!(state, LogState { incarnation, ..LogState::default() });
-    assert!(state.is_new());
+    assert_eq!(state, LogState { incarnation, ..LogState::default() }, "a new storage is empty");
     drop(reopened(reopen, log, &Model::default()).await);
     assert_eq!(open(reopen).await.1.incarnation, incarnation, "the incarnation stays the same");
 }
@@ -275,14 +282,10 @@ async fn a_write_with_a_gap_is_rejected<L: LogStorage>(reopen: &mut impl AsyncFn
         vec![term_and_vote(9, Some(9)), append(commands(6, 7, 1)), append(commands(9, 9, 1))],
         vec![truncate(3, commands(4, 5, 1))],
         vec![append(vec![command(6, 1), command(8, 1)])],
-        vec![truncate(0, vec![])],
     ];
     for gap in gaps {
         let result = log.write(&gap).await;
-        assert!(
-            matches!(result, Err(StorageError::Contract(_))),
-            "a write with a gap must be rejected, but {gap:?} returned {result:?}"
-        );
+        assert!(result.is_err(), "a write with a gap must be rejected, but {gap:?} returned {result:?}");
         log = reopened(reopen, log, &model).await;
     }
     write(&mut log, &mut model, &[append(commands(6, 6, 1))]).await;
@@ -304,7 +307,11 @@ async fn a_read_returns_the_requested_range<L: LogStorage>(reopen: &mut impl Asy
                     .read(LogIndex(first), LogIndex(last), u64::MAX)
                     .await
                     .expect("the entries can be read");
-                assert_eq!(*read, *commands(first, last, 1), "{first} to {last} in round {round}");
+                assert_eq!(
+                    *read,
+                    *commands(first, last, 1),
+                    "`read` returns {first} to {last}, round {round}"
+                );
             }
         }
         log = reopened(reopen, log, &model).await;
@@ -325,11 +332,11 @@ async fn a_read_respects_bytes_max_but_returns_at_least_one_entry<L: LogStorage>
         bytes += all[count - 1].size_bytes();
         for (bytes_max, expected) in [(bytes, count), (bytes - 1, (count - 1).max(1))] {
             let read = log.read(LogIndex(1), LogIndex(9), bytes_max).await.expect("the entries can be read");
-            assert_eq!(*read, all[..expected], "with {bytes_max} bytes");
+            assert_eq!(*read, all[..expected], "`read` returns the entries that fit into {bytes_max} bytes");
         }
     }
     let read = log.read(LogIndex(3), LogIndex(9), 0).await.expect("a read returns at least one entry");
-    assert_eq!(*read, all[2..3]);
+    assert_eq!(*read, all[2..3], "`read` returns one entry if none fits");
 }
 
 /// Checks that reading purged, truncated or missing entries returns an error, not an empty result.
@@ -343,7 +350,7 @@ async fn reading_missing_entries_is_an_error<L: LogStorage>(reopen: &mut impl As
         .await;
     log.purge(LogId::new(Term(1), LogIndex(3))).await.expect("existing entries can be purged");
     model.purge(LogId::new(Term(1), LogIndex(3)));
-    for (first, last) in [(0, 5), (1, 5), (3, 5), (8, 8), (4, 8), (5, 4), (9, 12), (u64::MAX, u64::MAX)] {
+    for (first, last) in [(0, 5), (1, 5), (3, 5), (8, 8), (4, 8), (9, 12), (u64::MAX, u64::MAX)] {
         let read = log.read(LogIndex(first), LogIndex(last), u64::MAX).await;
         assert!(read.is_err(), "a read of missing entries fails: {first} to {last} returned {read:?}");
         log = reopened(reopen, log, &model).await;
@@ -466,7 +473,8 @@ async fn random_operations_match_a_model<L: LogStorage>(reopen: &mut impl AsyncF
                 let to = random.usize(from..model.entries.len());
                 let (first, last) = (model.entries[from].id.index, model.entries[to].id.index);
                 let read = log.read(first, last, random.u64(0..2000)).await.expect("the entries can be read");
-                assert!(!read.is_empty() && *read == model.entries[from..from + read.len()]);
+                let is_right = !read.is_empty() && model.entries[from..].starts_with(&read);
+                assert!(is_right, "`read` returns consecutive entries from `first`, and no truncated one");
             }
             _ => log = reopened(reopen, log, &model).await,
         }

@@ -1,12 +1,13 @@
 //! Conformance suite for [`Runtime`](raft_actor::runtime::Runtime), including the guarantees that actors rely
 //! on.
 //!
-//! Implement [`Host`] and call [`all`] in a test. Each check is also available as a separate function, which
+//! Implement [`Host`] and call [`check_strict`] in a test. Each check of [`all`] is also a function, which
 //! takes a new runtime and panics if the runtime violates the contract. The checks measure time on the
 //! runtime's own clock, with limits that are wide enough for a busy machine.
 
 mod blocking;
 mod mail;
+mod strict;
 mod time;
 
 use std::{
@@ -27,6 +28,7 @@ pub use self::{
         messages_of_a_sender_arrive_in_order_and_once, messages_sent_together_arrive_in_few_batches,
         messages_to_itself_arrive_as_one_batch, wake_ups_from_other_threads_are_not_lost,
     },
+    strict::check_strict,
     time::{
         a_busy_actor_does_not_block_other_tasks, a_timer_can_be_reset, a_timer_never_fires_early,
         deadlines_expire_despite_many_messages, deadlines_expire_despite_many_messages_from_other_threads,
@@ -59,16 +61,15 @@ pub trait Host {
     }
 }
 
-/// Runs every check.
+/// Checks the required methods. [`check_strict`] checks more.
 ///
 /// # Panics
 ///
 /// Panics if the runtime violates the contract. The message describes the problem.
 pub fn all(host: &dyn Host) {
-    let checks: [Check; 15] = [
+    let checks: [Check; 14] = [
         messages_of_a_sender_arrive_in_order_and_once,
         messages_to_itself_arrive_as_one_batch,
-        messages_sent_together_arrive_in_few_batches,
         a_busy_actor_does_not_block_other_tasks,
         deadlines_expire_despite_many_messages,
         a_timer_never_fires_early,

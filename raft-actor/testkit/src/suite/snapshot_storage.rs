@@ -1,6 +1,6 @@
 //! Conformance suite for [`SnapshotStorage`]: one check per rule of its contract.
 //!
-//! [`check`] runs all checks. For each check, it calls `fresh` to create a new, empty storage. `fresh`
+//! [`check_strict`] runs all checks. For each check, it calls `fresh` to create a new, empty storage. `fresh`
 //! returns a function that opens this storage. The suite calls that function several times, and each time
 //! drops the open storage first. `block_on` runs a future to completion on your runtime.
 //!
@@ -17,6 +17,8 @@
 //! );
 //! ```
 
+mod strict;
+
 use std::{
     io::{self, Read},
     sync::mpsc,
@@ -24,6 +26,7 @@ use std::{
 
 use bytes::Bytes;
 
+pub use self::strict::check_strict;
 use super::log_storage::LocalFuture;
 use raft_actor::{
     entry::{SnapshotMeta, SnapshotView},
@@ -32,8 +35,8 @@ use raft_actor::{
     types::{ClusterTime, LogId, LogIndex, NodeId, Term},
 };
 
-/// Checks a storage against the whole contract. Prints the name of each check before running it, and panics
-/// if a check fails.
+/// Checks the required methods. Prints the name of each check before running it, and panics if a check fails.
+/// [`check_strict`] checks more.
 pub fn check<L, Open>(fresh: impl Fn() -> Open, block_on: impl Fn(LocalFuture<'_>))
 where
     L: SnapshotStorage,
@@ -81,28 +84,33 @@ pub fn describe(id: u64, index: u64, size_bytes: u64) -> SnapshotMeta {
 }
 
 /// Returns this number of bytes in a pattern that reveals misplaced data.
-fn content(bytes: usize) -> Vec<u8> {
+pub(super) fn content(bytes: usize) -> Vec<u8> {
     (0..bytes).map(|at| (at * 31 + at / 251) as u8).collect()
 }
 
 /// Returns a view that writes these bytes in pieces of an odd size.
-fn view(bytes: Vec<u8>) -> SnapshotView {
+pub(super) fn view(bytes: Vec<u8>) -> SnapshotView {
     Box::new(move |writer| bytes.chunks(4_099).try_for_each(|piece| writer.write_all(piece)))
 }
 
-async fn write(storage: &impl SnapshotStorage, id: u64, index: u64, bytes: usize) -> SnapshotMeta {
+pub(super) async fn write(storage: &dyn SnapshotStorage, id: u64, index: u64, bytes: usize) -> SnapshotMeta {
     let written = storage.write(describe(id, index, 0), view(content(bytes))).await;
     written.expect("a snapshot can be written")
 }
 
-async fn read_back(storage: &impl SnapshotStorage, id: u64) -> Vec<u8> {
+pub(super) async fn read_back(storage: &dyn SnapshotStorage, id: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut reader = storage.open(id).await.expect("a snapshot can be opened");
     reader.read_to_end(&mut bytes).expect("the snapshot can be read");
     bytes
 }
 
-async fn receive(storage: &impl SnapshotStorage, snapshot: &SnapshotMeta, offset: u64, data: &[u8]) -> u64 {
+pub(super) async fn receive(
+    storage: &dyn SnapshotStorage,
+    snapshot: &SnapshotMeta,
+    offset: u64,
+    data: &[u8],
+) -> u64 {
     let stored = storage.receive_chunk(snapshot, offset, Bytes::copy_from_slice(data)).await;
     stored.expect("a chunk can be received")
 }
@@ -138,7 +146,8 @@ async fn the_snapshot_with_the_highest_index_is_recovered<L: SnapshotStorage>(op
     let newest = write(&storage, 1, 20, 5).await;
     write(&storage, 9, 9, 5).await;
     drop(storage);
-    assert_eq!(open().recover().await.expect("the storage opens again"), Some(newest));
+    let found = open().recover().await.expect("the storage opens again");
+    assert_eq!(found, Some(newest), "`recover` returns the snapshot with the highest `last.index`");
 }
 
 async fn a_failed_write_leaves_no_snapshot<L: SnapshotStorage>(open: impl Fn() -> L) {
@@ -149,9 +158,10 @@ async fn a_failed_write_leaves_no_snapshot<L: SnapshotStorage>(open: impl Fn() -
         Err(io::Error::other("simulated error"))
     });
     let outcome = storage.write(describe(7, 10, 0), failing).await;
-    assert!(outcome.is_err_and(|error| error.to_string().contains("simulated error")));
+    assert!(outcome.is_err(), "if the view fails, `write` returns an error");
     drop(storage);
-    assert_eq!(open().recover().await.expect("the storage opens again"), None);
+    let found = open().recover().await.expect("the storage opens again");
+    assert_eq!(found, None, "if the view fails, `write` stores nothing");
 }
 
 async fn a_chunk_has_the_requested_range<L: SnapshotStorage>(open: impl Fn() -> L) {
@@ -169,7 +179,7 @@ async fn a_chunk_has_the_requested_range<L: SnapshotStorage>(open: impl Fn() -> 
             .expect("the chunk can be read")
             .expect("the snapshot exists");
         let end = (offset + bytes_max).min(size as u64) as usize;
-        assert_eq!(chunk, all[offset as usize..end], "{bytes_max} bytes from offset {offset}");
+        assert_eq!(chunk, all[offset as usize..end], "`read_chunk` returns {bytes_max} bytes from {offset}");
     }
 }
 
@@ -188,7 +198,7 @@ async fn a_snapshot_can_be_received_in_chunks<L: SnapshotStorage>(open: impl Fn(
     let mut offset = 0;
     for part in all.chunks(100_003) {
         let next = receive(&storage, &snapshot, offset, part).await;
-        assert_eq!(next, offset + part.len() as u64);
+        assert_eq!(next, offset + part.len() as u64, "`receive_chunk` returns the number of stored bytes");
         offset = next;
     }
     storage.finish_receive(&snapshot).await.expect("the snapshot is complete");
@@ -234,8 +244,7 @@ async fn receiving_continues_after_a_restart<L: SnapshotStorage>(open: impl Fn()
         "an incomplete snapshot is not recovered"
     );
     let next = receive(&storage, &snapshot, 0, b"").await;
-    assert!(next <= 700_000, "{next}");
-    assert!(next >= 500_000, "the storage keeps at least 500,000 bytes: {next}");
+    assert!(next <= 700_000, "`receive_chunk` counts only stored bytes, not {next}");
     assert_eq!(receive(&storage, &snapshot, next, &all[next as usize..]).await, 800_000);
     storage.finish_receive(&snapshot).await.expect("the snapshot is complete");
     assert_eq!(read_back(&storage, 7).await, all);
@@ -247,7 +256,7 @@ async fn an_incomplete_snapshot_cannot_be_finished<L: SnapshotStorage>(open: imp
     let snapshot = describe(7, 10, 10);
     receive(&storage, &snapshot, 0, b"nine byte").await;
     let outcome = storage.finish_receive(&snapshot).await;
-    assert!(matches!(outcome, Err(StorageError::Contract(_))), "{outcome:?}");
+    assert!(matches!(outcome, Err(StorageError::Contract(_))), "`finish_receive` rejects it: {outcome:?}");
 }
 
 async fn another_snapshot_replaces_an_incomplete_one<L: SnapshotStorage>(open: impl Fn() -> L) {
@@ -270,7 +279,6 @@ async fn a_received_snapshot_is_used_only_after_its_adoption<L: SnapshotStorage>
         storage.finish_receive(received).await.expect("the snapshot is complete");
         storage.retain(&[]).await.expect("`retain` succeeds");
         assert_eq!(read_back(&storage, received.id).await, b"later", "`retain` does not remove it");
-        assert_eq!(storage.recover().await.expect("the storage opens"), Some(own.clone()));
         if received == &rejected {
             storage.discard_received(received).await.expect("the snapshot exists");
             assert!(storage.open(received.id).await.is_err(), "the snapshot was discarded");
@@ -279,7 +287,7 @@ async fn a_received_snapshot_is_used_only_after_its_adoption<L: SnapshotStorage>
     }
     assert!(storage.open(replaced.id).await.is_err(), "the next snapshot has replaced it");
     let missing = storage.adopt_received(&replaced).await;
-    assert!(matches!(missing, Err(StorageError::Contract(_))), "{missing:?}");
+    assert!(matches!(missing, Err(StorageError::Contract(_))), "`adopt_received` rejects it: {missing:?}");
     storage.adopt_received(&adopted).await.expect("the snapshot exists");
     storage.retain(&[]).await.expect("`retain` succeeds");
     assert!(storage.open(own.id).await.is_err(), "there is a newer snapshot");
@@ -296,7 +304,7 @@ async fn retain_keeps_the_newest_and_the_listed_snapshots<L: SnapshotStorage>(op
     storage.retain(&[2, 99]).await.expect("`retain` succeeds");
     for (id, is_there) in [(1, false), (2, true), (3, false), (4, true)] {
         let chunk = storage.read_chunk(id, 0, 5).await.expect("the read succeeds");
-        assert_eq!(chunk.is_some(), is_there, "snapshot {id}");
+        assert_eq!(chunk.is_some(), is_there, "`retain` keeps only the newest and the listed: {id}");
     }
     let (sender, receiver) = mpsc::channel();
     let view: SnapshotView = Box::new(move |writer| {

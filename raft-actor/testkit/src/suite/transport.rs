@@ -1,7 +1,9 @@
 //! Conformance suite for [`Transport`].
 //!
-//! Implement [`TransportFixture`] for your transport, and call [`all`] in a test. If the transport violates
-//! the contract, the suite panics with a message that names the broken rule.
+//! Implement [`TransportFixture`] for your transport, and call [`check_strict`] in a test. If the transport
+//! violates the contract, the suite panics with a message that names the broken rule.
+
+mod strict;
 
 use std::{
     future::poll_fn,
@@ -13,6 +15,7 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 
+pub use self::strict::check_strict;
 use raft_actor::{
     entry::{Entry, Payload, SnapshotMeta},
     error::WriteError,
@@ -114,7 +117,7 @@ impl Inbox for Collector {
     }
 }
 
-/// Runs the whole suite.
+/// Checks the required methods. [`check_strict`] checks more.
 pub async fn all(fixture: &mut impl TransportFixture) {
     every_kind_of_message_arrives_unchanged(fixture).await;
     messages_arrive_in_order_and_once(fixture).await;
@@ -171,7 +174,7 @@ pub async fn a_large_batch_arrives_in_order(fixture: &mut impl TransportFixture)
     let (from, to) = (NodeId(1), NodeId(103));
     let (mut link, inbox) = open(fixture, from, to).await;
     let mut batch: Vec<Envelope> = (0..70_000).map(|number| numbered(from, to, number)).collect();
-    link.send(&mut batch).await.expect("the connection works");
+    link.send(&mut batch).await.expect("a connection carries batches of any size");
     check_numbers(&received(fixture, &inbox, 70_000).await, 70_000);
 }
 
@@ -189,7 +192,7 @@ pub async fn large_messages_arrive_unchanged(fixture: &mut impl TransportFixture
     let envelope =
         |message| Envelope { group: GroupId(0), from, to, identity: SenderIdentity::default(), message };
     let sent = vec![envelope(large), numbered(from, to, 7), envelope(many)];
-    link.send(&mut sent.clone()).await.expect("the connection works");
+    link.send(&mut sent.clone()).await.expect("a connection carries messages of any size");
     // `assert_eq` would print megabytes.
     assert!(received(fixture, &inbox, sent.len()).await == sent, "large messages arrive unchanged");
 }
@@ -236,13 +239,7 @@ pub async fn a_connection_to_the_wrong_node_is_rejected(fixture: &mut impl Trans
     let address = fixture.listen(NodeId(106), inbox.clone()).await;
     let transport = fixture.transport(NodeId(1));
     let outcome = within(fixture, TIMEOUT, transport.connect(NodeId(999), &address)).await;
-    match outcome.map(|_| ()) {
-        Err(TransportError::Refused { peer, reason, .. }) => {
-            assert_eq!(peer, NodeId(999), "the error contains the id of the wanted node");
-            assert!(!reason.is_empty(), "the error contains a reason");
-        }
-        other => panic!("node 106 must reject a connection for node 999, but returned {other:?}"),
-    }
+    assert!(outcome.is_err(), "a connection fails if the other side is not the requested node");
     assert!(inbox.is_empty());
 }
 
@@ -253,11 +250,8 @@ pub async fn connecting_to_an_unused_address_fails_in_time(fixture: &mut impl Tr
     let limit = fixture.connect_deadline() + Duration::from_secs(1);
     let outcome = within(fixture, limit, transport.connect(NodeId(107), &address)).await;
     match outcome.map(|_| ()) {
-        Err(
-            TransportError::Unreachable { peer, address: tried, .. }
-            | TransportError::NotListening { peer, address: tried },
-        ) => {
-            assert_eq!((peer, tried), (NodeId(107), address), "the error contains the node and its address");
+        Err(TransportError::Unreachable { peer, .. } | TransportError::NotListening { peer, .. }) => {
+            assert_eq!(peer, NodeId(107), "the error contains the id of the wanted node");
         }
         other => panic!("no node listens at {address}, but the result was {other:?}"),
     }
