@@ -1,5 +1,7 @@
 //! Tests the in-memory network: first with the conformance suite for transports, then its simulated faults.
 
+mod planted_bugs;
+
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
@@ -16,6 +18,9 @@ use raft_actor_testkit::{
 
 const ONE: NodeId = NodeId(1);
 const TWO: NodeId = NodeId(2);
+
+/// A test detaches a node itself.
+const OMITTED: &[&str] = &["Inbox::closed"];
 
 struct InMemory {
     runtime: SharedRuntime,
@@ -65,7 +70,8 @@ impl TransportFixture for InMemory {
 fn the_network_passes_the_transport_suite_on_the_simulator() {
     let simulator = SimRuntime::new(1);
     let mut fixture = InMemory::new(Arc::new(simulator.node("network")));
-    simulator.run_until(transport::all(&mut fixture));
+    let stranger = Network::new(fixture.runtime(), 2).transport(TWO);
+    simulator.run_until(transport::check_strict(&mut fixture, &stranger, OMITTED));
 }
 
 #[test]

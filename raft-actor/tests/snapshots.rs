@@ -146,7 +146,8 @@ fn in_memory_snapshots_pass_the_suite() {
         let snapshots = MemorySnapshots::new();
         move || snapshots.clone()
     };
-    snapshot_storage::check(fresh, |future| runtime.block_on(future));
+    let omitted = ["SnapshotStorage::scrubber", "SnapshotStorage::erase"];
+    snapshot_storage::check_strict(fresh, |future| runtime.block_on(future), &omitted);
 }
 
 #[test]

@@ -8,16 +8,17 @@ use std::{
 };
 
 use async_trait::async_trait;
+use futures_util::FutureExt;
 use raft_actor::{
     message::Envelope,
     runtime::{SharedRuntime, TokioRuntime},
     transport::{Inbox, Transport},
-    types::NodeId,
+    types::{GroupId, NodeId},
 };
 use raft_actor_testkit::suite::transport::{self, TransportFixture};
 use raft_net_http::{Endpoint, HttpTransport};
 
-use crate::support::{CLUSTER, Server, tls};
+use crate::support::{CLUSTER, OTHER_CLUSTER, Server, tls};
 
 /// An inbox that can block its server's thread, so that the server reads no more data.
 struct Freezing {
@@ -33,7 +34,16 @@ impl Freezing {
     }
 }
 
+#[async_trait]
 impl Inbox for Freezing {
+    async fn closed(&self) {
+        self.inbox.closed().await;
+    }
+
+    fn disk(&self) -> Option<(GroupId, u64)> {
+        self.inbox.disk()
+    }
+
     fn deliver(&self, batch: Vec<Envelope>) {
         self.inbox.deliver(batch);
         let is_frozen = self.is_frozen.lock().unwrap_or_else(PoisonError::into_inner);
@@ -67,6 +77,14 @@ impl TransportFixture for Http {
         let inbox = Arc::new(Freezing { inbox, is_frozen: Mutex::default(), thawed: Condvar::new() });
         let endpoint = Endpoint::new(CLUSTER, node, inbox.clone());
         let address = self.addresses.get(&node).copied().unwrap_or_else(crate::ports::reserve);
+        // Responds as `raft-actor-admin` does: the second response is the evidence.
+        let source = inbox.inbox.clone();
+        endpoint.respond_with(move |_| {
+            let (sender, responses) = tokio::sync::mpsc::channel(2);
+            let evidence = serde_json::json!({ "Ok": source.evidence().now_or_never() });
+            [String::new(), evidence.to_string()].into_iter().for_each(|it| sender.try_send(it).unwrap());
+            responses
+        });
         let server = match self.has_tls {
             true => Server::start_with_tls(address, &endpoint, tls(CLUSTER, node)),
             false => Server::start_at(address, endpoint.routes()),
@@ -99,21 +117,26 @@ impl TransportFixture for Http {
     }
 }
 
-fn http(has_tls: bool) -> Http {
-    Http { servers: BTreeMap::new(), addresses: BTreeMap::new(), has_tls }
+async fn check(has_tls: bool) {
+    let mut http = Http { servers: BTreeMap::new(), addresses: BTreeMap::new(), has_tls };
+    let mut stranger = HttpTransport::new(OTHER_CLUSTER, NodeId(1));
+    if has_tls {
+        stranger = stranger.with_tls(tls(OTHER_CLUSTER, NodeId(1)));
+    }
+    transport::check_strict(&mut http, &stranger, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_transport_follows_the_contract_on_tokio() {
-    transport::all(&mut http(false)).await;
+    check(false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_transport_follows_the_contract_with_tls() {
-    transport::all(&mut http(true)).await;
+    check(true).await;
 }
 
 #[test]
 fn the_transport_follows_the_contract_on_actix() {
-    actix_web::rt::System::new().block_on(async { transport::all(&mut http(false)).await });
+    actix_web::rt::System::new().block_on(check(false));
 }

@@ -156,5 +156,7 @@ fn a_group_follows_the_contract() {
             WithNeighbour(node)
         }
     };
-    log_storage::check(fresh, |future| block_on(future));
+    let unforwarded = ["record_applied", "last_applied", "last_handover", "scrubber", "erase"];
+    let omitted = unforwarded.map(|method| format!("LogStorage::{method}"));
+    log_storage::check_strict(fresh, |future| block_on(future), &omitted.each_ref().map(String::as_str));
 }

@@ -63,12 +63,20 @@ fn snapshots_follow_the_contract() {
         let folder = tempfile::tempdir().unwrap();
         move || FileSnapshots::open(folder.path(), IDENTITY).unwrap()
     };
-    snapshot_storage::check(fresh, |future| block_on(future));
+    snapshot_storage::check_strict(fresh, |future| block_on(future), &[]);
     let fresh = || {
         let disk = SimulatedDisk::new();
         move || open(&disk)
     };
-    snapshot_storage::check(fresh, |future| block_on(future));
+    snapshot_storage::check_strict(fresh, |future| block_on(future), &[]);
+}
+
+#[test]
+fn a_transfer_keeps_most_of_its_bytes_in_a_restart() {
+    let (disk, snapshot) = (SimulatedDisk::new(), describe(7, 10, 800_000));
+    let receive = |bytes| block_on(open(&disk).receive_chunk(&snapshot, 0, vec![7; bytes].into())).unwrap();
+    assert_eq!(receive(700_000), 700_000);
+    assert!((500_000..=700_000).contains(&receive(0)));
 }
 
 /// Takes two snapshots and receives one from a leader, until a call fails. Returns the ids of the

@@ -1,19 +1,30 @@
-//! Runs the test suite for log storage on the file log, and uses a real disk.
+//! Runs the test suites for logs, groups and power cuts on the file storage, and uses a real disk.
 
-use std::sync::Arc;
+mod planted_bugs;
+
+use std::{cell::Cell, sync::Arc};
 
 use raft_actor::storage::LogStorage;
-use raft_actor_testkit::suite::log_storage;
-use raft_storage_file::{FileLog, Options, simulated_disk::SimulatedDisk};
+use raft_actor_testkit::{
+    MemoryGroupStorage, MemoryLog,
+    simulation::MemoryDisk,
+    suite::{group_storage, log_storage, power_cuts},
+};
+use raft_storage_file::{
+    FileLog, Options, SharedGroupStorage, simulated_disk::SimulatedDisk, simulation::SimulatedStorage,
+};
 
 use crate::support::{FOLDER, IDENTITY, Model, block_on, options, workload};
 
 fn check_in_memory(options: &Options) {
+    let seeds = Cell::new(42);
     let fresh = || {
         let (disk, options) = (Arc::new(SimulatedDisk::new()), options.clone());
+        // The seed determines the incarnation.
+        let options = options.with_seed(seeds.replace(seeds.get() + 1));
         async move || FileLog::open_on(disk.clone(), FOLDER, IDENTITY, options.clone()).unwrap()
     };
-    log_storage::check(fresh, |future| block_on(future));
+    log_storage::check_strict(fresh, |future| block_on(future), &[]);
 }
 
 #[test]
@@ -24,6 +35,36 @@ fn the_log_follows_the_contract_with_small_segments() {
 #[test]
 fn the_log_follows_the_contract_with_background_work() {
     check_in_memory(&Options::default().with_segment_bytes(64 << 10));
+}
+
+#[test]
+fn the_file_storage_survives_power_cuts() {
+    power_cuts::check(|seed| Arc::new(SimulatedStorage::new(seed)));
+}
+
+#[test]
+#[allow(deprecated, reason = "released programs use `FileGroupStorage`")]
+fn the_group_storages_follow_the_contract() {
+    let [shared, separate] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let open = || SharedGroupStorage::new(shared.path(), IDENTITY).with_options(options());
+    group_storage::check_strict(open, |future| block_on(future), &[]);
+    let open = || raft_storage_file::FileGroupStorage::new(separate.path(), IDENTITY).with_options(options());
+    let omitted = ["GroupStorage::protect_replicas", "GroupStorage::damage"];
+    group_storage::check_strict(open, |future| block_on(future), &omitted);
+}
+
+#[test]
+fn the_memory_storages_pass_without_their_omitted_methods() {
+    let fresh = || {
+        let log = MemoryLog::new();
+        async move || log.clone()
+    };
+    let omitted = ["LogState::incarnation", "LogStorage::scrubber", "LogStorage::erase"];
+    log_storage::check_strict(fresh, |future| block_on(future), &omitted);
+    let groups = MemoryGroupStorage::new();
+    let omitted = ["GroupStorage::stored_groups", "GroupStorage::protect_replicas", "GroupStorage::damage"];
+    group_storage::check_strict(|| groups.clone(), |future| block_on(future), &omitted);
+    power_cuts::check(|_| Arc::new(MemoryDisk::new()));
 }
 
 #[test]

@@ -17,7 +17,7 @@ use raft_actor::{
 };
 use raft_actor_testkit::{
     SimRuntime,
-    suite::runtime::{Check, Host, a_timer_never_fires_early},
+    suite::runtime::{Check, Host, a_timer_never_fires_early, check_strict},
 };
 use tokio::sync::oneshot;
 
@@ -111,7 +111,14 @@ impl Host for OnThreads {
 
 #[test]
 fn a_runtime_that_uses_only_the_standard_library_passes_the_suite() {
-    super::hosts::pass(&[&OnThreads]);
+    super::hosts::pass_without(&[&OnThreads], &["Runtime::spawn_apart"]);
+}
+
+#[test]
+fn the_suite_names_a_missing_method() {
+    let panic = catch_unwind(|| check_strict(&OnThreads, &[])).expect_err("`spawn_apart` is missing");
+    let message = panic.downcast_ref::<String>().expect("the panic has a message");
+    assert!(message.contains("`Runtime::spawn_apart`, needed for"), "{message}");
 }
 
 /// The simulator with a deliberate fault: its timers fire a millisecond early.

@@ -22,7 +22,7 @@ use raft_actor::{
 };
 use raft_actor_testkit::{
     SimRuntime, seeds,
-    suite::runtime::{Check, Host, all},
+    suite::runtime::{Check, Host, check_strict, messages_sent_together_arrive_in_few_batches},
 };
 use tokio::runtime::Builder;
 
@@ -30,10 +30,17 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Tests one host at a time. The suite creates a high load, so two runs in parallel would not have enough
 /// processors.
-pub(super) fn pass(hosts: &[&dyn Host]) {
+fn pass(hosts: &[&dyn Host]) {
+    pass_without(hosts, &[]);
+}
+
+pub(super) fn pass_without(hosts: &[&dyn Host], omitted: &[&str]) {
     static TURN: Mutex<()> = Mutex::new(());
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    hosts.iter().for_each(|host| all(*host));
+    for host in hosts {
+        check_strict(*host, omitted);
+        host.run(messages_sent_together_arrive_in_few_batches);
+    }
 }
 
 struct ActixInside(usize);
@@ -138,7 +145,7 @@ fn tokio_passes_the_suite_on_threads_of_its_own() {
 
 #[test]
 fn the_simulator_passes_the_suite_with_any_seed() {
-    (0..seeds(1)).for_each(|seed| all(&Simulator(seed)));
+    (0..seeds(1)).for_each(|seed| pass(&[&Simulator(seed)]));
 }
 
 /// Sends its name on a channel when it is dropped.
