@@ -84,7 +84,7 @@ fn the_measured_log_keeps_the_contract() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let identity = Identity { cluster_id: ClusterId(1), node_id: NodeId(1) };
     let longest = Arc::new(AtomicU64::new(0));
-    log_storage::check(
+    log_storage::check_strict(
         || {
             let (directory, longest) = (tempfile::tempdir().unwrap(), longest.clone());
             async move || {
@@ -93,6 +93,7 @@ fn the_measured_log_keeps_the_contract() {
             }
         },
         |test| runtime.block_on(test),
+        &[],
     );
     assert!(longest.load(Ordering::Relaxed) > 0);
 }
