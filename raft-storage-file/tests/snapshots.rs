@@ -63,12 +63,20 @@ fn snapshots_follow_the_contract() {
         let folder = tempfile::tempdir().unwrap();
         move || FileSnapshots::open(folder.path(), IDENTITY).unwrap()
     };
-    snapshot_storage::check(fresh, |future| block_on(future));
+    snapshot_storage::check_strict(fresh, |future| block_on(future), &[]);
     let fresh = || {
         let disk = SimulatedDisk::new();
         move || open(&disk)
     };
-    snapshot_storage::check(fresh, |future| block_on(future));
+    snapshot_storage::check_strict(fresh, |future| block_on(future), &[]);
+}
+
+#[test]
+fn a_transfer_keeps_most_of_its_bytes_in_a_restart() {
+    let (disk, snapshot) = (SimulatedDisk::new(), describe(7, 10, 800_000));
+    let receive = |bytes| block_on(open(&disk).receive_chunk(&snapshot, 0, vec![7; bytes].into())).unwrap();
+    assert_eq!(receive(700_000), 700_000);
+    assert!((500_000..=700_000).contains(&receive(0)));
 }
 
 /// Takes two snapshots and receives one from a leader, until a call fails. Returns the ids of the
@@ -217,5 +225,27 @@ fn a_failed_view_stores_nothing_and_only_an_error_of_the_disk_is_a_storage_warni
         block_on(storage.write(describe(2, 20, 0), view)).unwrap_err();
         assert_eq!(storage.scrubber().unwrap().check(0).unwrap().warning.is_some(), is_warning);
         assert_eq!(block_on(storage.recover()).unwrap().as_ref(), Some(&first));
+    }
+}
+
+#[test]
+fn an_erasure_deletes_an_abandoned_transfer_and_keeps_a_current_one() {
+    for (index, is_finished, restarts) in
+        [(3, false, false), (3, true, false), (3, false, true), (9, false, false), (9, true, true)]
+    {
+        let disk = SimulatedDisk::new();
+        let (mut storage, snapshot) = (open(&disk), describe(1, index, 600_000));
+        block_on(storage.receive_chunk(&snapshot, 0, content(1).into())).unwrap();
+        if is_finished {
+            block_on(storage.finish_receive(&snapshot)).unwrap();
+        }
+        if restarts {
+            storage = open(&disk);
+        }
+        write(&storage, 2, 5).unwrap();
+        block_on(storage.erase()).unwrap();
+        let files = raft_storage_file::disk::Disk::list(&disk, Path::new(FOLDER)).unwrap();
+        assert_eq!(files.len(), if index == 9 { 2 } else { 1 }, "{files:?}");
+        assert_eq!(block_on(storage.finish_receive(&snapshot)).is_ok(), index == 9);
     }
 }
