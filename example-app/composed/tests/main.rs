@@ -2,6 +2,7 @@
 
 mod cluster;
 mod operations;
+mod power_cuts;
 #[path = "../../../docs/tests/session.rs"]
 mod session;
 mod storage;

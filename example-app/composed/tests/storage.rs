@@ -66,7 +66,7 @@ fn the_log_keeps_the_contract() {
         let directory = tempfile::tempdir().unwrap();
         async move || open_log(directory.path())
     };
-    log_storage::check(fresh, |test| runtime.block_on(test));
+    log_storage::check_strict(fresh, |test| runtime.block_on(test), &[]);
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn the_snapshots_keep_the_contract() {
         let directory = tempfile::tempdir().unwrap();
         move || open_snapshots(directory.path())
     };
-    snapshot_storage::check(fresh, |test| runtime.block_on(test));
+    snapshot_storage::check_strict(fresh, |test| runtime.block_on(test), &[]);
 }
 
 #[tokio::test]

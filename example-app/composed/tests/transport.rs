@@ -77,7 +77,7 @@ impl TransportFixture for Fixture {
 
 #[tokio::test]
 async fn the_transport_keeps_the_contract() {
-    transport::all(&mut Fixture::default()).await;
+    transport::check_strict(&mut Fixture::default(), &GrpcTransport::new(ClusterId(7)), &[]).await;
 }
 
 #[tokio::test]
