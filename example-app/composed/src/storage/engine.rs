@@ -24,7 +24,16 @@ pub struct Engine {
     pub(super) path: PathBuf,
     pub(super) runtime: SharedRuntime,
     /// redb's own lock does not cover the replacement of its file.
-    _lock: Option<File>,
+    _lock: Option<Lock>,
+}
+
+struct Lock(File);
+
+/// Closing the file is not enough: a child process shares the lock between its `fork` and `exec`.
+impl Drop for Lock {
+    fn drop(&mut self) {
+        let _ = self.0.unlock();
+    }
 }
 
 /// A read transaction that keeps its database open, even after `Engine::rewrite`.
@@ -54,7 +63,7 @@ impl Engine {
         runtime: SharedRuntime,
     ) -> Result<Arc<Engine>, StorageError> {
         let (database, first_error) = (RwLock::new(Arc::new(database)), OnceLock::new());
-        let engine = Engine { database, first_error, path: path.to_owned(), runtime, _lock: lock };
+        let engine = Engine { database, first_error, path: path.to_owned(), runtime, _lock: lock.map(Lock) };
         engine.commit(Durability::Immediate, |transaction| {
             transaction.open_table(ROWS)?;
             let mut records = transaction.open_table(RECORDS)?;
