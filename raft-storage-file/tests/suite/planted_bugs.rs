@@ -117,6 +117,10 @@ impl<S: SnapshotStorage> SnapshotStorage for Planted<S> {
     async fn retain(&self, ids: &[u64]) -> Outcome<()> {
         self.0.retain(ids).await
     }
+
+    async fn erase(&self) -> Outcome<()> {
+        if self.1 == "erases nothing" { Ok(()) } else { self.0.erase().await }
+    }
 }
 
 impl GroupStorage for Planted<MemoryGroupStorage> {
@@ -179,7 +183,11 @@ fn the_log_suite_finds_lost_fields_and_methods() {
 
 #[test]
 fn the_snapshot_suite_finds_lost_fields_and_methods() {
-    for (bug, rule) in [("drops a flag", "`recover` returns every field"), ("", "`SnapshotStorage::erase`")] {
+    for (bug, rule) in [
+        ("drops a flag", "`recover` returns every field"),
+        ("erases nothing", "`erase` deletes a received snapshot"),
+        ("", "`SnapshotStorage::erase`"),
+    ] {
         let fresh = || {
             let snapshots = MemorySnapshots::new();
             move || Planted(snapshots.clone(), bug)

@@ -50,7 +50,7 @@ async fn every_field_is_recovered<L: SnapshotStorage>(
 }
 
 async fn calls_do_not_affect_each_other<L: SnapshotStorage>(open: impl Fn() -> L, lacking: &mut Lacking) {
-    const RULE: &str = "`write`, `retain` and `erase` keep the newest, the listed and an arriving snapshot";
+    const RULE: &str = "`write`, `retain` and `erase` keep the newest, the listed and a newer transfer";
     let storage = open();
     storage.recover().await.expect("the storage opens");
     let scrubber = storage.scrubber();
@@ -73,4 +73,11 @@ async fn calls_do_not_affect_each_other<L: SnapshotStorage>(open: impl Fn() -> L
     for (id, bytes) in [(2, 200), (3, 400_000), (9, 600_000)] {
         assert!(storage.open(id).await.is_ok() && read_back(&storage, id).await == content(bytes), "{RULE}");
     }
+    let outdated = describe(8, 30, 5);
+    receive(&storage, &outdated, 0, &content(5)).await;
+    storage.finish_receive(&outdated).await.expect("the snapshot is complete");
+    storage.erase().await.expect("`erase` succeeds");
+    let is_default = lacking.defaults.names().contains(Method::SnapshotErase.name());
+    let rule = "`erase` deletes a received snapshot that is not newer than the newest normal one";
+    assert!(is_default || storage.open(outdated.id).await.is_err(), "{rule}");
 }
