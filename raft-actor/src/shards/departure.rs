@@ -19,6 +19,9 @@ use crate::{
     types::{NodeId, Time},
 };
 
+/// Users' log filters name this target.
+const LOG_TARGET: &str = "raft_actor::shards::departure";
+
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// A node stops despite its groups if none of them gets a new replica for this long.
@@ -45,7 +48,7 @@ impl Router {
     pub(super) async fn await_successors(&self) {
         self.is_leaving.store(true, Ordering::Relaxed);
         if self.config.voters > 0 && !self.keeps_quorums().await {
-            tracing::error!(
+            tracing::error!(target: LOG_TARGET,
                 node = %self.groups.id(),
                 "this node stops, although a group needs it for its quorum; keep its files"
             );
@@ -88,7 +91,7 @@ impl Router {
             absent.retain(|node| endangered.iter().any(|it| it.is_voter(*node)));
             let now = self.runtime().now();
             let wait = wait.get_or_insert_with(|| {
-                tracing::warn!(
+                tracing::warn!(target: LOG_TARGET,
                     node = %id, ?absent, groups = endangered.len(),
                     "this node stops once a spare has the replicas of the absent nodes, because its groups \
                      would lose their quorum"

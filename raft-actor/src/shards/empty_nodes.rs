@@ -15,6 +15,9 @@ use crate::{
     types::{GroupId, NodeId, Role},
 };
 
+/// Users' log filters name this target.
+const LOG_TARGET: &str = "raft_actor::shards::empty_nodes";
+
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
 /// Returns false if the storage can't tell.
@@ -45,7 +48,7 @@ pub(super) async fn allow_repairs(router: Arc<Router>) {
                     "does not repair node {node} yet, because group {group} has no leader and may need its \
                      volume"
                 );
-                tracing::warn!(node = %router.groups.id(), "self-repair: this node {action}");
+                tracing::warn!(target: LOG_TARGET, node = %router.groups.id(), "self-repair: this node {action}");
                 router.map_node.publish_self_repair(action);
             }
         }

@@ -27,6 +27,9 @@ use crate::{
     types::{GroupId, NodeId, Time},
 };
 
+/// Users' log filters name this target.
+const LOG_TARGET: &str = "raft_actor::shards::hold";
+
 const RENEW_EVERY: Duration = Duration::from_millis(250);
 
 /// Deliveries continue if the destination of the backup takes no data for this long.
@@ -174,7 +177,7 @@ impl State {
                 return leads;
             }
             Some(Err(error)) if error.is_unknown_request() && !self.is_unsupported => {
-                tracing::warn!(%node, "backups can lose events between shards until a node is upgraded");
+                tracing::warn!(target: LOG_TARGET, %node, "backups can lose events between shards until a node is upgraded");
                 self.is_unsupported = true;
             }
             _ => {}

@@ -21,6 +21,9 @@ use crate::{
     types::{GroupId, LogIndex, ShardId},
 };
 
+/// Users' log filters name this target.
+const LOG_TARGET: &str = "raft_actor::shards::migration";
+
 /// The limits for the delay after a step has failed.
 pub(super) const RETRY_MIN: Duration = Duration::from_millis(50);
 pub(super) const RETRY_MAX: Duration = Duration::from_secs(1);
@@ -48,7 +51,7 @@ impl Migrations {
                 Err(error) => {
                     self.router.routes().arrivals.note_error(self.replica.group(), &error);
                     if logged.replace(error.clone()).as_ref() != Some(&error) {
-                        tracing::warn!(%error, "cannot update the shards of this group; retrying");
+                        tracing::warn!(target: LOG_TARGET, %error, "cannot update the shards of this group; retrying");
                     }
                     self.leading.sleep(backoff.next(self.router.runtime().random())).await;
                 }
@@ -231,7 +234,7 @@ impl Migrations {
             self.router.note_progress(self.replica.group());
         }
         self.step(shard, generation, Step::Open { checksum }).await?;
-        tracing::info!(%shard, from = %source.owner.group, bytes = bytes.len(), "a shard has arrived");
+        tracing::info!(target: LOG_TARGET, %shard, from = %source.owner.group, bytes = bytes.len(), "a shard has arrived");
         Ok(())
     }
 

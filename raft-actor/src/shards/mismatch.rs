@@ -19,6 +19,9 @@ use crate::{
     types::{GroupId, LogIndex, ShardId},
 };
 
+/// Users' log filters name this target.
+const LOG_TARGET: &str = "raft_actor::shards::mismatch";
+
 impl Migrations {
     /// `stages` must come from a linearizable read that has begun after the node got `map`.
     pub(super) async fn resolve_mismatches(
@@ -35,7 +38,7 @@ impl Migrations {
                 Stage::Serving if is_outdated && is_owner => self.adopt(shard, generation, placement).await?,
                 // This copy would still fire deadlines and deliver events.
                 Stage::Serving if is_outdated => {
-                    tracing::warn!(%shard, "this group has lost the departure of a shard; freezing its copy");
+                    tracing::warn!(target: LOG_TARGET, %shard, "this group has lost the departure of a shard; freezing its copy");
                     let to = placement.group;
                     self.step(shard, generation, Step::Freeze { to, version: u32::MAX }).await?;
                     *stage = Stage::Frozen { to };
@@ -61,7 +64,7 @@ impl Migrations {
     /// The shard has left and returned in the lost entries. Clients may already have written to the old copy,
     /// so it becomes the current one.
     async fn adopt(&self, shard: ShardId, generation: u64, placement: Placement) -> Result<(), Error> {
-        tracing::warn!(%shard, "this group has lost moves of a shard; continuing with its earlier copy");
+        tracing::warn!(target: LOG_TARGET, %shard, "this group has lost moves of a shard; continuing with its earlier copy");
         let floor = counter_floor(LogIndex(0), self.router.runtime().unix_time()).0;
         for next in generation + 1..=placement.generation {
             self.step(shard, next, Step::Keep { floor }).await?;
@@ -71,7 +74,7 @@ impl Migrations {
 
     async fn repeat_move(&self, shard: ShardId, placement: Placement, to: GroupId) -> Result<(), Error> {
         if self.router.is_current(shard, placement).await? {
-            tracing::warn!(%shard, group = %to, "the shard map has lost a move of this shard; repeating it");
+            tracing::warn!(target: LOG_TARGET, %shard, group = %to, "the shard map has lost a move of this shard; repeating it");
             self.router.map_node.write(MapCommand::Change(MapChange::Move { shard, to })).await??;
         }
         Ok(())
@@ -83,7 +86,7 @@ impl Migrations {
         let holder = self.replica.group();
         let Some(target) = self.router.lost(shard, Some(holder)).await? else { return Ok(false) };
         let to = target.owner.group;
-        tracing::warn!(%shard, group = %to, "a group has lost this shard; continuing with an earlier copy");
+        tracing::warn!(target: LOG_TARGET, %shard, group = %to, "a group has lost this shard; continuing with an earlier copy");
         let own = Target { shard, owner: Owner { generation, group: holder }, waits: false };
         let ShardCopy { bytes, checksum } = self.router.download(self.replica.id(), own, export).await?;
         self.router.install(target, true, bytes).await?;

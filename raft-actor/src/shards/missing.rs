@@ -24,6 +24,9 @@ use crate::{
     types::{GroupId, ShardId},
 };
 
+/// Users' log filters name this target.
+const LOG_TARGET: &str = "raft_actor::shards::missing";
+
 /// An alarm names at most this many shards.
 const NAMED_MAX: usize = 8;
 
@@ -136,7 +139,7 @@ async fn check(router: &Router, replica: &Replica, map: &ShardMap) -> Result<boo
         absences.0.extend(absence.map(|it| (shard, it)));
     }
     if absences != previous {
-        absences.alarms().for_each(|alarm| tracing::error!("{}", alarm.message));
+        absences.alarms().for_each(|alarm| tracing::error!(target: LOG_TARGET, "{}", alarm.message));
     }
     let is_complete = absences.0.is_empty() && !has_failed;
     router.routes().absences.insert(group, absences);

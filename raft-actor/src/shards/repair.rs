@@ -12,6 +12,9 @@ use crate::{
     types::GroupId,
 };
 
+/// Users' log filters name this target.
+const LOG_TARGET: &str = "raft_actor::shards::repair";
+
 /// Returns the problem that it has repaired. `error` is that of the start.
 pub(super) async fn repair(
     groups: &Groups,
@@ -39,6 +42,6 @@ pub(super) async fn repair(
     {
         return Err(StorageError::Waiting(format!("{problem}: {error}")).into());
     }
-    tracing::warn!(%group, "self-repair: repaired the files, because {problem}");
+    tracing::warn!(target: LOG_TARGET, %group, "self-repair: repaired the files, because {problem}");
     Ok(problem)
 }

@@ -38,6 +38,9 @@ use crate::{
     types::{GroupId, NodeId, Role, ShardId, Time},
 };
 
+/// Users' log filters name this target.
+const LOG_TARGET: &str = "raft_actor::shards::restore";
+
 /// The delay before a shard is sent again, and how often that happens before the file is opened again.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 const ATTEMPTS_MAX: u32 = 20;
@@ -82,7 +85,7 @@ pub(super) async fn restore_cluster(router: Arc<Router>, leading: Leading<MapMac
         };
         if let Err(reason) = result {
             if logged.replace(reason.clone()).as_ref() != Some(&reason) {
-                tracing::error!(
+                tracing::error!(target: LOG_TARGET,
                     ?reason,
                     "the restore can't continue here; if no node continues it, run `raftctl init --restore`"
                 );
@@ -145,7 +148,7 @@ impl Router {
             for attempt in 1..=ATTEMPTS_MAX {
                 let Err(error) = self.restore_shard(&saved).await else { break };
                 if attempt == ATTEMPTS_MAX {
-                    tracing::warn!(shard = %saved.shard, %error, "cannot restore a shard; retrying later");
+                    tracing::warn!(target: LOG_TARGET, shard = %saved.shard, %error, "cannot restore a shard; retrying later");
                 }
                 sleep(self.runtime(), RETRY_AFTER).await;
             }
@@ -252,7 +255,7 @@ impl Router {
 
     pub(super) async fn open(&self, target: Target, version: u32, checksum: u32) -> Result<(), MapError> {
         self.send_step(target, BackupRequest::Open { checksum, version }).await?;
-        tracing::info!(shard = %target.shard, group = %target.owner.group, "a shard was restored");
+        tracing::info!(target: LOG_TARGET, shard = %target.shard, group = %target.owner.group, "a shard was restored");
         Ok(())
     }
 
@@ -405,7 +408,7 @@ impl Router {
                 }
             }
             self.map_node.write(MapCommand::GiveUp { group, targets }).await?.map_err(MapError::Refused)?;
-            tracing::warn!(%group, "a group was given up; its shards await their data from a backup");
+            tracing::warn!(target: LOG_TARGET, %group, "a group was given up; its shards await their data from a backup");
             Ok(())
         })
     }

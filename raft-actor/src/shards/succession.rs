@@ -19,6 +19,9 @@ use crate::{
     types::{GroupId, NodeId, Role, Time},
 };
 
+/// Users' log filters name this target.
+const LOG_TARGET: &str = "raft_actor::shards::succession";
+
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// The reason with which a follower of any release refuses a [`Request::TakeOver`].
@@ -53,7 +56,7 @@ pub(super) async fn lead_successions(router: Arc<Router>) {
                     break;
                 }
                 if moves.peek().is_none() {
-                    tracing::warn!(%group, %old, %new, reason, "no group moves to the successor; retrying");
+                    tracing::warn!(target: LOG_TARGET, %group, %old, %new, reason, "no group moves to the successor; retrying");
                     is_stuck = successors.values().all(|it| *it == new);
                 }
             }
