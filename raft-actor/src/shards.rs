@@ -24,53 +24,31 @@
 //! no harm, so a new leader can finish the work of the previous one. Each move increases the *generation* of
 //! the shard, and groups ignore commands for earlier generations.
 
-mod application;
 mod backup;
-mod balance;
 mod client;
 mod concurrent;
-mod copies;
-mod data_group;
-mod departure;
-mod empty_nodes;
 #[cfg(test)]
 mod encodings;
 mod extension;
-mod feed;
-mod forwarding;
-mod hold;
-mod keys;
-mod map;
-mod migration;
-mod mismatch;
-mod missing;
+mod moves;
 mod node;
-mod part_size;
-mod peers;
-mod removal;
-mod repair;
-mod replica;
+mod recovery;
 mod replicas;
 mod requests;
-mod restore;
 mod routing;
-mod shard;
-mod stuck_moves;
-mod succession;
-mod transfer;
-mod unreadable;
+mod state;
 pub(crate) mod versions;
 
 use crc_fast::CrcAlgorithm;
 use serde::{Serialize, de::DeserializeOwned};
 
+pub(crate) use self::state::{SHARDS_MAX, group_machine};
 pub use self::{
     backup::ShardedBackup,
     client::ShardClient,
-    map::{DataGroup, GroupState, MapChange, MapError, Placement, ShardMap},
     node::{ShardedNode, ShardedNodeBuilder},
+    state::{DataGroup, GroupState, MapChange, MapError, Placement, ShardMap},
 };
-pub(crate) use self::{data_group::group_machine, map::SHARDS_MAX};
 use crate::{
     error::{ReadError, WriteError},
     state_machine::{BatchStateMachine, Codec, Queries, SerdeMachine, StateMachine},

@@ -3,6 +3,10 @@
 //! Each shard comes from a linearizable read that begins after the backup. A read that meets a frozen shard
 //! follows it to its next group. If that group has not opened the shard yet, the frozen copy is current.
 
+mod copies;
+mod hold;
+mod restore;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
@@ -12,13 +16,15 @@ use std::{
 
 use bytes::Bytes;
 
+use self::hold::Hold;
+pub(super) use self::{
+    copies::{BackupRequest, Copies, CopyInfo},
+    restore::{first_map, restore_cluster},
+};
 use super::{
-    copies::{BackupRequest, CopyInfo},
-    data_group::Owner,
-    hold::Hold,
-    map::Placement,
     requests::{Reply, Request},
     routing::{Outcome, RETRY_MAX, RETRY_MIN, Router, Target},
+    state::{Owner, Placement},
 };
 use crate::{
     backup::{Header, SavedShard, ShardWriter},

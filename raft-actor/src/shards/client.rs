@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc};
 use async_trait::async_trait;
 use tokio::sync::RwLock;
 
-use super::{Sharded, ShardedNode, concurrent, shard_of_command, shard_of_query};
+use super::{Sharded, concurrent, node::ShardedNode, shard_of_command, shard_of_query};
 use crate::{
     client::{Client, ClientConfig, Cluster, Connection, WriteAnswer, unnumbered},
     error::{ClientError, ReadError, WriteError},

@@ -6,10 +6,9 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use super::{
-    data_group::{GroupCommand, Owner, Stage, Step},
-    map::{GroupState, MapChange, MapCommand, Placement},
-    requests::{Reply, Request},
+    requests::{NOT_LEADER, Reply, Request},
     routing::Target,
+    state::{GroupCommand, GroupState, MapChange, MapCommand, Owner, Placement, Stage, Step},
     versions::Release,
 };
 use crate::{
@@ -58,7 +57,7 @@ fn requests_between_nodes_have_the_released_bytes() {
     reply(Reply::Answer(8), &[1, 8]);
     reply(Reply::Redirect(Some(owner)), &[2, 1, 5, 7]);
     reply(Reply::Step(Err("a".to_owned())), &[3, 1, 1, b'a']);
-    reply(Reply::Step(Err(super::succession::NOT_LEADER.to_owned())), &[3, 1, 0]);
+    reply(Reply::Step(Err(NOT_LEADER.to_owned())), &[3, 1, 0]);
     reply(Reply::Part { part: Bytes::from_static(&[8]), size: 5, checksum: 6 }, &[4, 1, 8, 5, 6]);
     reply(Reply::Release(Release { build: 9, version: 8, allowed: 7, decided: 6 }), &[5, 9, 8, 7, 6]);
     reply(Reply::Undecodable("a".to_owned()), &[6, 1, b'a']);

@@ -10,7 +10,7 @@ use std::{
 
 use tokio::sync::mpsc;
 
-use super::{ShardMap, backup::ShardedBackup, routing::Router};
+use super::{backup::ShardedBackup, routing::Router, state::ShardMap};
 use crate::{
     error::ReadError,
     groups::Groups,

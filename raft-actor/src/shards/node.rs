@@ -1,29 +1,28 @@
 //! The handle to a node of a sharded application, and its builder.
 
+mod feed;
+mod keys;
+
 use std::{collections::BTreeSet, fmt, marker::PhantomData, path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
 use super::{
     MAP_GROUP, Sharded,
-    application::{Application, Input, Output, application},
-    backup::ShardedBackup,
-    balance, concurrent,
-    data_group::{Shards, write_prefix},
-    empty_nodes::{allow_repairs, lacks_data_groups},
+    backup::{ShardedBackup, first_map, restore_cluster},
+    concurrent,
     extension::ShardExtension,
-    map::{
-        FEW_GROUPS_MAX, GROUPS_MAX, MapChange, MapCommand, MapError, MapMachine, SHARDS_MAX, ShardMap,
-        needs_join_many,
+    replicas::{
+        allow_repairs, follow_map, lacks_data_groups, lead_successions, repair, report_members, run_replicas,
+        with_storage,
     },
-    repair::repair,
-    replicas::{follow_map, report_members, run_replicas, with_storage},
     requests::{Reply, Request},
-    restore::{first_map, restore_cluster},
     routing::{Outcome, Router, read_error},
-    shard::Shard,
     shard_of_command, shard_of_query,
-    succession::lead_successions,
+    state::{
+        Application, FEW_GROUPS_MAX, GROUPS_MAX, Input, MapChange, MapCommand, MapError, MapMachine, Output,
+        SHARDS_MAX, Shard, ShardMap, Shards, application, balance, needs_join_many, write_prefix,
+    },
     versions::{Probe, follow_versions},
 };
 use crate::{

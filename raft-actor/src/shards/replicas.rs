@@ -1,22 +1,29 @@
 //! Keeps this node in line with the shard map: starts and stops its replicas of the data groups, and reports
 //! their members back to the map.
 
+mod departure;
+mod empty_nodes;
+mod repair;
+mod succession;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
+pub(super) use self::{
+    empty_nodes::{allow_repairs, lacks_data_groups},
+    repair::repair,
+    succession::lead_successions,
+};
 use super::{
     concurrent::try_for_each,
     extension::ShardExtension,
-    map::{DataGroup, MapCommand, MapMachine, ShardMap},
-    migration::Migrations,
-    missing::{self, Absences},
-    repair::repair,
-    replica::Replica,
+    moves::{Migrations, unreadable},
+    recovery::{Absences, missing},
     routing::Router,
-    unreadable,
+    state::{DataGroup, MapCommand, MapMachine, Replica, ShardMap},
 };
 use crate::{
     error::{StartError, WriteError, shortage::is_shortage},

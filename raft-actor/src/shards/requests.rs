@@ -7,9 +7,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    application::{Input, Output},
-    copies::{BackupRequest, CopyInfo},
-    data_group::Owner,
+    backup::{BackupRequest, CopyInfo},
+    state::{Input, Output, Owner},
     versions::Release,
 };
 use crate::{
@@ -18,6 +17,9 @@ use crate::{
     state_machine::Page,
     types::{GroupId, LogIndex, NodeId},
 };
+
+/// The reason with which a follower of any release refuses a [`Request::TakeOver`].
+pub(super) const NOT_LEADER: &str = "";
 
 /// A request for one shard.
 #[derive(Clone, Serialize, Deserialize)]
@@ -57,16 +59,16 @@ pub(super) enum Request<C = Input, Q = Input> {
         after: Option<u64>,
         waits: bool,
     },
-    /// Asks the leader of a data group for the next step of a [succession](super::succession).
+    /// Asks the leader of a data group for the next step of a succession.
     TakeOver {
         old: NodeId,
         new: NodeId,
     },
-    /// Asks whether the receiver is [about to stop](super::departure).
+    /// Asks whether the receiver is about to stop.
     IsLeaving,
-    /// Asks which shards a group has or once had, before its [removal](super::removal).
+    /// Asks which shards a group has or once had, before its removal.
     Stages,
-    /// [Holds](super::hold) the receiver's deliveries for this long.
+    /// Holds the receiver's deliveries for this long.
     Hold {
         backup: u64,
         millis: u64,

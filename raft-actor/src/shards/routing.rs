@@ -1,5 +1,9 @@
 //! Takes a request to its shard: first to the right group, then to a node that runs this group.
 
+mod forwarding;
+mod parts;
+mod peers;
+
 use std::{
     collections::BTreeMap,
     path::PathBuf,
@@ -12,19 +16,15 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+use self::{parts::Pace, peers::Peers};
+pub(super) use self::{parts::PartSize, peers::unreachable};
 use super::{
-    application::{Application, Input},
-    copies::Copies,
-    data_group::{Export, GroupCommand, Owner},
-    map::{MapMachine, ShardMap},
-    missing::Absences,
-    part_size::Pace,
-    peers::{Peers, unreachable},
-    replica::Replica,
+    MAP_GROUP,
+    backup::Copies,
+    moves::{Arrivals, Trials, report_snapshot_error},
+    recovery::Absences,
     requests::{Reply, Request},
-    stuck_moves::Arrivals,
-    transfer::Trials,
-    unreadable::report_snapshot_error,
+    state::{Application, Export, GroupCommand, Input, MapMachine, Owner, Replica, ShardMap},
 };
 use crate::{
     Consistency,
@@ -59,7 +59,7 @@ pub(super) struct Target {
 impl Target {
     /// The target of a request that concerns no shard.
     pub(super) const NODE: Target =
-        Target { shard: ShardId(0), owner: Owner { generation: 0, group: super::MAP_GROUP }, waits: false };
+        Target { shard: ShardId(0), owner: Owner { generation: 0, group: MAP_GROUP }, waits: false };
 }
 
 pub(super) type Outcome = Result<Reply, WriteError>;
@@ -79,7 +79,7 @@ pub(super) struct Router {
     pub(super) peers: Peers,
     /// The newest version of the application that this node can apply.
     pub(super) build_version: u32,
-    /// Whether this node stops, and [does not let another one go first](super::departure).
+    /// Whether this node stops, and does not let another one go first.
     pub(super) is_leaving: AtomicBool,
     /// Whether this node has read the map, and has tried to start each of its replicas.
     pub(super) has_started_replicas: AtomicBool,

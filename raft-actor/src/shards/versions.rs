@@ -9,9 +9,9 @@ use std::{sync::Arc, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    application::Application,
     requests::{Reply, Request},
     routing::{Router, Target},
+    state::Application,
 };
 use crate::{
     config::Config,

@@ -1,19 +1,28 @@
 //! The task of a data group's leader: it compares the shards of the group with the map, pulls those that are
 //! moving to the group, and deletes those that have left.
 
+mod stuck_moves;
+mod transfer;
+pub(super) mod unreadable;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Duration,
 };
 
+use self::transfer::Transfer;
+pub(super) use self::{
+    stuck_moves::Arrivals,
+    transfer::{ShardCopy, Trials, export},
+    unreadable::report_snapshot_error,
+};
 use super::{
-    data_group::{GroupCommand, Stage, Step},
-    map::{GroupState, MapCommand, MapError, MapMachine, Placement, ShardMap},
-    replica::Replica,
     requests::{Reply, Request},
     routing::{Router, Target, WAIT_MAX},
-    transfer::{ShardCopy, Transfer},
+    state::{
+        GroupCommand, GroupState, MapCommand, MapError, MapMachine, Placement, Replica, ShardMap, Stage, Step,
+    },
 };
 use crate::{
     node::{Leading, Untyped},

@@ -8,14 +8,14 @@ use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
 use futures_util::future::join_all;
 
-use super::{
-    requests::{Reply, Request},
-    routing::{Router, Target},
-};
 use crate::{
     membership::Membership,
     node::AnyNode,
     runtime::{sleep, timeout},
+    shards::{
+        requests::{Reply, Request},
+        routing::{Router, Target},
+    },
     types::{NodeId, Time},
 };
 
@@ -45,7 +45,7 @@ struct Wait {
 }
 
 impl Router {
-    pub(super) async fn await_successors(&self) {
+    pub(crate) async fn await_successors(&self) {
         self.is_leaving.store(true, Ordering::Relaxed);
         if self.config.voters > 0 && !self.keeps_quorums().await {
             tracing::error!(target: LOG_TARGET,

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use super::MAP_GROUP;
 use crate::{
     error::StartError,
     groups::Groups,
     node::{Responses, Survey},
     runtime::on_worker,
+    shards::MAP_GROUP,
     storage::{GroupStorage, StorageError},
     types::GroupId,
 };
@@ -16,7 +16,7 @@ use crate::{
 const LOG_TARGET: &str = "raft_actor::shards::repair";
 
 /// Returns the problem that it has repaired. `error` is that of the start.
-pub(super) async fn repair(
+pub(crate) async fn repair(
     groups: &Groups,
     storage: Arc<dyn GroupStorage>,
     survey: Survey,

@@ -10,7 +10,7 @@ use crate::types::GroupId;
 
 /// Returns the next command that balances the map. Returns `None` if there is nothing to do until the map
 /// changes.
-pub(super) fn next_step(map: &ShardMap) -> Option<MapCommand> {
+pub(crate) fn next_step(map: &ShardMap) -> Option<MapCommand> {
     if !map.is_balancing || map.awaiting_backup().next().is_some() {
         return None;
     }

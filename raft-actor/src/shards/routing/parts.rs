@@ -14,25 +14,25 @@ const BYTES_MAX: u64 = 256 << 10;
 
 /// What the earlier parts have shown about a link.
 #[derive(Clone, Copy)]
-pub(super) struct Pace {
+pub(crate) struct Pace {
     bytes: u64,
     quickest: Duration,
 }
 
-pub(super) struct PartSize<'a> {
+pub(crate) struct PartSize<'a> {
     runtime: &'a dyn Runtime,
     config: &'a Config,
-    pub(super) pace: Pace,
+    pub(crate) pace: Pace,
     began: Option<Time>,
 }
 
 impl<'a> PartSize<'a> {
-    pub(super) fn new(runtime: &'a dyn Runtime, config: &'a Config) -> PartSize<'a> {
+    pub(crate) fn new(runtime: &'a dyn Runtime, config: &'a Config) -> PartSize<'a> {
         PartSize { runtime, config, pace: Pace { bytes: BYTES_MIN, quickest: Duration::MAX }, began: None }
     }
 
     /// Call this when the previous part has arrived.
-    pub(super) fn next_bytes(&mut self) -> u64 {
+    pub(crate) fn next_bytes(&mut self) -> u64 {
         let now = self.runtime.now();
         if let Some(took) = self.began.replace(now).map(|began| now.since(began)) {
             self.pace.quickest = self.pace.quickest.min(took);
@@ -43,7 +43,7 @@ impl<'a> PartSize<'a> {
         self.pace.bytes.min(self.config.command_bytes_max.div_ceil(2))
     }
 
-    pub(super) fn split(&mut self, mut data: Bytes) -> impl Iterator<Item = Bytes> {
+    pub(crate) fn split(&mut self, mut data: Bytes) -> impl Iterator<Item = Bytes> {
         std::iter::from_fn(move || {
             (!data.is_empty()).then(|| data.split_to(data.len().min(self.next_bytes() as usize)))
         })

@@ -16,14 +16,13 @@ use std::{
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
 
-use super::{
-    peers::unreachable,
-    requests::{Reply, Request},
-    routing::{Outcome, RETRY_MAX, Router, Target},
-};
 use crate::{
     node::AnyNode,
     runtime::{Affinity, sleep, timeout},
+    shards::{
+        requests::{Reply, Request},
+        routing::{Outcome, RETRY_MAX, Router, Target, unreachable},
+    },
     types::{GroupId, NodeId, Time},
 };
 
@@ -39,7 +38,7 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 type Held = (u64, Vec<GroupId>);
 
 /// Dropping it releases the deliveries.
-pub(super) struct Hold {
+pub(crate) struct Hold {
     lease: Arc<Lease>,
     _end: oneshot::Sender<()>,
 }
@@ -70,7 +69,7 @@ struct State {
 }
 
 impl Hold {
-    pub(super) fn start(router: &Arc<Router>, backup: u64, duration: Duration, is_required: bool) -> Hold {
+    pub(crate) fn start(router: &Arc<Router>, backup: u64, duration: Duration, is_required: bool) -> Hold {
         let state = Mutex::new(State { is_required, used: router.runtime().now(), ..State::default() });
         let lease = Arc::new(Lease { router: router.clone(), backup, duration, state });
         let (_end, ended) = oneshot::channel();
@@ -79,7 +78,7 @@ impl Hold {
     }
 
     /// Called before each piece of the backup. The first call waits until the deliveries are held.
-    pub(super) async fn extend(&self) -> Result<(), String> {
+    pub(crate) async fn extend(&self) -> Result<(), String> {
         self.lease.lock().used = self.lease.router.runtime().now();
         let has_begun = self.lease.lock().has_begun;
         if !has_begun {
@@ -92,7 +91,7 @@ impl Hold {
     }
 
     /// Waits until the leaders of all groups have confirmed that the hold still lasts.
-    pub(super) async fn confirm(&self) -> Result<(), String> {
+    pub(crate) async fn confirm(&self) -> Result<(), String> {
         self.lease.reach_leaders(self.lease.duration).await
     }
 }
@@ -192,7 +191,7 @@ impl State {
 
 impl Router {
     /// Carries out a [`Request::Hold`].
-    pub(super) async fn hold_deliveries(&self, backup: u64, millis: u64) -> Outcome {
+    pub(crate) async fn hold_deliveries(&self, backup: u64, millis: u64) -> Outcome {
         let (now, duration) = (self.runtime().now(), Duration::from_millis(millis));
         let stamp = self.map_node.0.delivery_gate().hold(backup, now, now.after(duration));
         let groups = Vec::from_iter(self.routes().replicas.keys().copied());

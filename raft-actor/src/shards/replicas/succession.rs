@@ -6,15 +6,13 @@ use std::{
     time::Duration,
 };
 
-use super::{
-    ShardMap,
-    data_group::Owner,
-    replica::Replica,
-    requests::{Reply, Request},
-    routing::{Router, Target},
-};
 use crate::{
     runtime::{sleep, timeout},
+    shards::{
+        requests::{NOT_LEADER, Reply, Request},
+        routing::{Router, Target},
+        state::{Owner, Replica, ShardMap},
+    },
     status::Status,
     types::{GroupId, NodeId, Role, Time},
 };
@@ -24,11 +22,8 @@ const LOG_TARGET: &str = "raft_actor::shards::succession";
 
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
-/// The reason with which a follower of any release refuses a [`Request::TakeOver`].
-pub(super) const NOT_LEADER: &str = "";
-
 /// The task of the map's leader. It keeps no state that the next leader would need.
-pub(super) async fn lead_successions(router: Arc<Router>) {
+pub(crate) async fn lead_successions(router: Arc<Router>) {
     let mut failing_since: BTreeMap<(GroupId, NodeId), Time> = BTreeMap::new();
     let mut is_stuck = false;
     loop {
@@ -84,7 +79,7 @@ fn responds(leader: &Status, node: NodeId) -> bool {
 
 impl Router {
     /// How long a succession may make no progress. This allows for elections, and for the start of a replica.
-    pub(super) fn succession_timeout(&self) -> Duration {
+    pub(crate) fn succession_timeout(&self) -> Duration {
         self.config.election_timeout_max.saturating_mul(10)
     }
 
@@ -105,7 +100,7 @@ impl Router {
     }
 
     /// Succeeds if this replica leads, and the move is complete or advances.
-    pub(super) async fn take_over(&self, replica: &Replica, old: NodeId, new: NodeId) -> Result<(), String> {
+    pub(crate) async fn take_over(&self, replica: &Replica, old: NodeId, new: NodeId) -> Result<(), String> {
         let address = self.peers.address(new).ok_or("the successor is unknown")?;
         replica.take_over(old, new, address);
         let status = replica.status().await;

@@ -11,18 +11,15 @@ use std::{
 
 use futures_util::{StreamExt, TryStreamExt, future::join_all, stream};
 
-use super::{
-    data_group::{Owner, Stage},
-    map::{GroupState, MapError, Placement, ShardMap},
-    migration::{RETRY_MAX, RETRY_MIN},
-    peers::unreachable,
-    replica::Replica,
-    requests::{Reply, Request},
-    routing::{Outcome, Router, Target, write_error},
-};
 use crate::{
     error::WriteError,
     runtime::{Backoff, sleep, timeout},
+    shards::{
+        moves::{RETRY_MAX, RETRY_MIN},
+        requests::{Reply, Request},
+        routing::{Outcome, Router, Target, unreachable, write_error},
+        state::{GroupState, MapError, Owner, Placement, Replica, ShardMap, Stage},
+    },
     types::{GroupId, ShardId},
 };
 
@@ -30,7 +27,7 @@ const PROBES_MAX: usize = 128;
 
 impl Replica {
     /// Carries out a [`Request::Stages`].
-    pub(super) async fn list_stages(&self) -> Outcome {
+    pub(crate) async fn list_stages(&self) -> Outcome {
         let stages = self.read(|shards| shards.stages()).await.map_err(write_error)?;
         Ok(Reply::Stages(postcard::to_allocvec(&stages).map_err(unreachable)?.into()))
     }
@@ -38,7 +35,7 @@ impl Replica {
 
 impl Router {
     /// Fails if `group` may have a copy of a shard that the map expects elsewhere, but that is not there.
-    pub(super) async fn check_removal(&self, group: GroupId) -> Result<(), MapError> {
+    pub(crate) async fn check_removal(&self, group: GroupId) -> Result<(), MapError> {
         let reply = self.send_to_group(whole(group), Request::Stages);
         let reply = timeout(self.runtime(), self.attempt_timeout(), reply).await;
         let is_older = matches!(&reply, Some(Err(error)) if error.is_unknown_request());

@@ -5,21 +5,22 @@ use std::{any::Any, collections::BTreeSet, future::pending, sync::Arc, time::Dur
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{
-    Sharded, ShardedNode,
-    application::{Application, Input},
-    data_group::GroupCommand,
-    replica::Replica,
-    requests::{Reply, Request},
-    routing::{Outcome, RETRY_MAX, Router, read_error, write_error},
-    shard_of_query,
-};
+use super::ShardedNode;
 use crate::{
     error::{ReadError, WriteError},
-    node::feed::FeedHistory,
-    node::{AnyNode, Consistency, Delivery, FeedEvent, FeedReader, Fetch, Node, Outboxes, Untyped},
+    node::{
+        AnyNode, Consistency, Delivery, FeedEvent, FeedReader, Fetch, Node, Outboxes, Untyped,
+        feed::FeedHistory,
+    },
     runtime::{BoxFuture, Runtime as _, sleep, timeout},
     sessions::{SessionCommand, built_in::BuiltIn},
+    shards::{
+        Sharded,
+        requests::{Reply, Request},
+        routing::{Outcome, RETRY_MAX, Router, read_error, write_error},
+        shard_of_query,
+        state::{Application, GroupCommand, Input, Replica},
+    },
     state_machine::{FeedView, Page, StateMachineError},
     types::{LogIndex, ShardId, Term},
 };
@@ -199,7 +200,7 @@ impl Router {
 
 /// A request stops waiting when its shard leaves, and gets a redirect.
 impl Replica {
-    pub(super) async fn index(&self, shard: ShardId, known: Option<LogIndex>) -> Outcome {
+    pub(crate) async fn index(&self, shard: ShardId, known: Option<LogIndex>) -> Outcome {
         let application = self.application;
         let index = move |state: &dyn Any| application.shards(state).changes(shard).map(|(index, _)| index);
         let is_ready = move |state: &dyn Any| !index(state).is_ok_and(|index| Some(index) <= known);
@@ -207,7 +208,7 @@ impl Replica {
         self.long_poll(known.is_some(), is_ready, look).await.map_err(write_error)
     }
 
-    pub(super) async fn page(&self, shard: ShardId, after: Option<u64>, waits: bool) -> Outcome {
+    pub(crate) async fn page(&self, shard: ShardId, after: Option<u64>, waits: bool) -> Outcome {
         let application = self.application;
         let is_ready = move |state: &dyn Any| match application.shards(state).changes(shard) {
             Ok((_, Some(feed))) => Some(feed.last) > after,

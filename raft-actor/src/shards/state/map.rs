@@ -7,21 +7,22 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{MAP_GROUP, data_group::Owner};
+use super::data_group::Owner;
 use crate::{
     entry::SnapshotView,
     error::WriteError,
+    shards::MAP_GROUP,
     state_machine::{Digest, Position, StateMachine, StateMachineError},
     status::ShardLayout,
     types::{GroupId, LogIndex, NodeId, ShardId},
 };
 
 /// Each group needs memory, and sends heartbeats.
-pub(super) const GROUPS_MAX: u32 = 1024;
+pub(crate) const GROUPS_MAX: u32 = 1024;
 
 /// The limit of [`MapCommand::Create`] and [`MapChange::Join`], which release 9cbe1214 applies too. More
 /// groups need commands that it can't decode, because it would compute a different map.
-pub(super) const FEW_GROUPS_MAX: u32 = 256;
+pub(crate) const FEW_GROUPS_MAX: u32 = 256;
 
 /// Each node copies the map after every change.
 pub(crate) const SHARDS_MAX: u32 = 4096;
@@ -45,7 +46,7 @@ pub struct ShardMap {
     pub lost_groups: BTreeSet<GroupId>,
     /// The id of the backup from which the cluster starts, until all shards have their data.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "text_only")]
-    pub(super) restores: Option<u64>,
+    pub(crate) restores: Option<u64>,
 }
 
 impl From<&ShardMap> for ShardLayout {
@@ -140,7 +141,7 @@ pub enum MapError {
 
 /// A command in the log of the shard map.
 #[derive(Serialize, Deserialize)]
-pub(super) enum MapCommand {
+pub(crate) enum MapCommand {
     /// Sets up a new cluster. The numbers are in the log because the settings of the nodes may differ.
     Create {
         shards: u32,
@@ -197,11 +198,11 @@ pub(super) enum MapCommand {
 }
 
 /// Returns why a group can't join a full map. The nodes of all releases parse this text.
-pub(super) fn too_many_groups(groups_max: u32) -> String {
+pub(crate) fn too_many_groups(groups_max: u32) -> String {
     format!("the cluster has the maximum of {groups_max} groups; remove one first")
 }
 
-pub(super) fn needs_join_many(reason: &str) -> bool {
+pub(crate) fn needs_join_many(reason: &str) -> bool {
     reason == too_many_groups(FEW_GROUPS_MAX)
 }
 
@@ -230,21 +231,21 @@ impl ShardMap {
     }
 
     /// Returns the map of a cluster that starts from a backup, before its groups are created.
-    pub(super) fn of_backup(backup: u64, shards: u32) -> ShardMap {
+    pub(crate) fn of_backup(backup: u64, shards: u32) -> ShardMap {
         let shards: Vec<Placement> = vec![Placement::awaiting(MAP_GROUP, 0); shards as usize];
         ShardMap { shards, restores: Some(backup), ..ShardMap::default() }
     }
 
     /// Returns the members of all data groups.
-    pub(super) fn data_nodes(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn data_nodes(&self) -> BTreeSet<NodeId> {
         self.groups.values().flat_map(|group| &group.members).copied().collect()
     }
 
-    pub(super) fn active_groups(&self) -> impl Iterator<Item = GroupId> {
+    pub(crate) fn active_groups(&self) -> impl Iterator<Item = GroupId> {
         self.groups.iter().filter(|(_, group)| group.state == GroupState::Active).map(|(id, _)| *id)
     }
 
-    pub(super) fn placement(&self, shard: ShardId) -> Result<Placement, String> {
+    pub(crate) fn placement(&self, shard: ShardId) -> Result<Placement, String> {
         self.shards
             .get(shard.0 as usize)
             .copied()
@@ -435,7 +436,7 @@ impl ShardMap {
 }
 
 impl Placement {
-    pub(super) fn new(group: GroupId, generation: u64) -> Placement {
+    pub(crate) fn new(group: GroupId, generation: u64) -> Placement {
         Placement { group, generation, moving_to: None, awaits_backup: false }
     }
 
@@ -451,17 +452,17 @@ impl Placement {
         Placement { awaits_backup: true, ..Placement::new(group, generation) }
     }
 
-    pub(super) fn owner(&self) -> Owner {
+    pub(crate) fn owner(&self) -> Owner {
         Owner { generation: self.generation, group: self.group }
     }
 
     /// Returns whether the group has opened this generation, unless it is the first one.
-    pub(super) fn has_data(&self) -> bool {
+    pub(crate) fn has_data(&self) -> bool {
         !self.awaits_backup || self.moving_to.is_some()
     }
 
     /// Returns the group that has the shard after the move in progress, if there is one.
-    pub(super) fn destination(&self) -> GroupId {
+    pub(crate) fn destination(&self) -> GroupId {
         self.moving_to.unwrap_or(self.group)
     }
 }
@@ -471,11 +472,11 @@ impl Placement {
 mod text_only {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    pub(super) fn serialize<T: Serialize, S: Serializer>(value: &T, output: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<T: Serialize, S: Serializer>(value: &T, output: S) -> Result<S::Ok, S::Error> {
         if output.is_human_readable() { value.serialize(output) } else { output.serialize_unit() }
     }
 
-    pub(super) fn deserialize<'de, T, D>(input: D) -> Result<T, D::Error>
+    pub(crate) fn deserialize<'de, T, D>(input: D) -> Result<T, D::Error>
     where
         T: Deserialize<'de> + Default,
         D: Deserializer<'de>,
@@ -490,7 +491,7 @@ mod text_only {
 
 /// The state machine of [`MAP_GROUP`]. It is a separate type so that its commands stay private.
 #[derive(Default)]
-pub(super) struct MapMachine(pub(super) ShardMap);
+pub(crate) struct MapMachine(pub(crate) ShardMap);
 
 impl StateMachine for MapMachine {
     type Command = MapCommand;

@@ -11,7 +11,6 @@ use std::{
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::{MAP_GROUP, ShardMap};
 use crate::{
     config::Config,
     error::WriteError,
@@ -19,6 +18,7 @@ use crate::{
     membership::Membership,
     message::{Envelope, Message, ShardMessage},
     runtime::{Permit, Permits, Shares, sleep, timeout, until},
+    shards::{MAP_GROUP, state::ShardMap},
     state_machine::Allowance,
     transport::PeerLink,
     types::{GroupId, NodeId, SenderIdentity, Time},
@@ -33,7 +33,7 @@ const AVOID_MAX: Duration = Duration::from_secs(10);
 const CHECK_EVERY: Duration = Duration::from_millis(2);
 
 /// The maximum size of a reply. A larger one would delay the heartbeats behind it.
-pub(super) const REPLY_BYTES_MAX: usize = 8 << 20;
+pub(crate) const REPLY_BYTES_MAX: usize = 8 << 20;
 
 /// A request is at most this much larger than its command.
 const HEADER_BYTES_MAX: u64 = 256;
@@ -41,7 +41,7 @@ const HEADER_BYTES_MAX: u64 = 256;
 /// How many requests of other nodes are remembered, to detect duplicates.
 const RECEIVED_MAX: usize = 1 << 16;
 
-pub(super) struct Peers {
+pub(crate) struct Peers {
     groups: Groups,
     request_timeout: Duration,
     /// Limits the memory of requests and replies.
@@ -96,7 +96,7 @@ impl Received {
 type SharedLink = Arc<tokio::sync::Mutex<Option<Box<dyn PeerLink>>>>;
 
 impl Peers {
-    pub(super) fn new(groups: Groups, config: &Config) -> Peers {
+    pub(crate) fn new(groups: Groups, config: &Config) -> Peers {
         let largest: u64 = config.command_bytes_max.saturating_add(HEADER_BYTES_MAX);
         let shares: Arc<Shares> =
             Shares::new(config.pending_writes_max, config.pending_write_bytes_max, largest);
@@ -110,46 +110,46 @@ impl Peers {
         }
     }
 
-    pub(super) fn set_nodes(&self, nodes: Membership) {
+    pub(crate) fn set_nodes(&self, nodes: Membership) {
         self.lock().nodes = nodes;
     }
 
-    pub(super) fn address(&self, node: NodeId) -> Option<String> {
+    pub(crate) fn address(&self, node: NodeId) -> Option<String> {
         self.lock().nodes.address(node).map(str::to_owned)
     }
 
     /// Reserves memory for a request or a reply.
-    pub(super) fn reserve(&self, group: GroupId, body: &Bytes) -> Result<Permit, WriteError> {
+    pub(crate) fn reserve(&self, group: GroupId, body: &Bytes) -> Result<Permit, WriteError> {
         let mut state = self.lock();
         let permits: &Permits = state.permits.entry(group).or_insert_with(|| self.shares.add(group));
         permits.try_acquire(body.len() as u64).ok_or(WriteError::Overloaded)
     }
 
     /// Returns the allowance for the result of one request from `node`, until the reply is sent.
-    pub(super) fn allowance_for(&self, node: NodeId) -> Allowance {
+    pub(crate) fn allowance_for(&self, node: NodeId) -> Allowance {
         self.lock().results.entry(node).or_insert_with(|| Allowance::new(self.result_bytes_max)).share()
     }
 
     /// Frees the shares of the groups that have left.
-    pub(super) fn follow(&self, map: &ShardMap) {
+    pub(crate) fn follow(&self, map: &ShardMap) {
         for (group, _) in self.lock().permits.extract_if(.., |group, _| map.former_groups.contains(group)) {
             self.shares.remove(group);
         }
     }
 
-    pub(super) fn is_unresponsive(&self, node: NodeId) -> bool {
+    pub(crate) fn is_unresponsive(&self, node: NodeId) -> bool {
         let now = self.groups.runtime().now();
         self.lock().silent_since.retain(|_, since| now.since(*since) < AVOID_MAX);
         self.is_silent(node, SILENCE_MAX)
     }
 
     /// Returns whether a node has owed a reply for longer than `duration`, and has sent none since.
-    pub(super) fn is_silent(&self, node: NodeId, duration: Duration) -> bool {
+    pub(crate) fn is_silent(&self, node: NodeId, duration: Duration) -> bool {
         let now = self.groups.runtime().now();
         self.lock().silent_since.get(&node).is_some_and(|since| now.since(*since) > duration)
     }
 
-    pub(super) fn stopping_since(&self, node: NodeId) -> Option<Time> {
+    pub(crate) fn stopping_since(&self, node: NodeId) -> Option<Time> {
         let now = self.groups.runtime().now();
         let mut state = self.lock();
         state.stopping_since.retain(|_, since| now.since(*since) < AVOID_MAX);
@@ -158,7 +158,7 @@ impl Peers {
 
     /// Makes new requests prefer other nodes to one that stops, and waits until the present requests to it
     /// have ended. They would otherwise end with its connection, with an unknown outcome.
-    pub(super) async fn avoid(&self, node: NodeId) {
+    pub(crate) async fn avoid(&self, node: NodeId) {
         let runtime = self.groups.runtime();
         self.lock().stopping_since.insert(node, runtime.now());
         let mut requests: Vec<(NodeId, u64)> =
@@ -171,25 +171,25 @@ impl Peers {
     }
 
     /// Refuses new requests, and waits until those in flight have ended.
-    pub(super) async fn close(&self) {
+    pub(crate) async fn close(&self) {
         self.lock().is_closed = true;
         while !self.lock().waiting.is_empty() {
             sleep(self.groups.runtime(), CHECK_EVERY).await;
         }
     }
 
-    pub(super) fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.lock().is_closed
     }
 
     /// Returns all nodes except this one.
-    pub(super) fn others(&self) -> Vec<NodeId> {
+    pub(crate) fn others(&self) -> Vec<NodeId> {
         self.lock().nodes.nodes().filter(|node| *node != self.groups.id()).collect()
     }
 
     /// Sends a request once, and returns the reply. The node has not received the request if the error is
     /// anything but [`WriteError::Unknown`].
-    pub(super) async fn request(&self, to: NodeId, group: GroupId, body: Bytes) -> Result<Bytes, WriteError> {
+    pub(crate) async fn request(&self, to: NodeId, group: GroupId, body: Bytes) -> Result<Bytes, WriteError> {
         let _permit = self.reserve(group, &body)?;
         let runtime = self.groups.runtime();
         // The id is random, so that a reply to an earlier run of this process matches no request.
@@ -209,13 +209,13 @@ impl Peers {
         reply.flatten().and_then(Result::ok).ok_or(WriteError::Unknown)
     }
 
-    pub(super) async fn reply(&self, to: NodeId, reply: ShardMessage) {
+    pub(crate) async fn reply(&self, to: NodeId, reply: ShardMessage) {
         // If the reply is lost, the other node reports an unknown outcome.
         let _ = self.send(to, Message::ShardReply(reply)).await;
     }
 
     /// Passes a reply to the task that waits for it. Returns the message if it is a new request.
-    pub(super) fn receive(&self, envelope: Envelope) -> Option<ShardMessage> {
+    pub(crate) fn receive(&self, envelope: Envelope) -> Option<ShardMessage> {
         let mut state = self.lock();
         if envelope.identity.genesis != state.nodes.genesis() || !state.nodes.contains(envelope.from) {
             return None;
@@ -261,7 +261,7 @@ impl Peers {
     }
 }
 
-pub(super) fn unreachable(reason: impl ToString) -> WriteError {
+pub(crate) fn unreachable(reason: impl ToString) -> WriteError {
     WriteError::Unreachable { reason: reason.to_string() }
 }
 

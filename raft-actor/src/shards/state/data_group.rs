@@ -10,17 +10,14 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Sharded,
     application::{Input, Output},
-    checksum,
-    copies::CopyInfo,
-    requests::Reply,
     shard::{Applied, Shard, to_bytes},
 };
 use crate::{
     entry::SnapshotView,
     node::{Impairment, ImpairmentWatch},
     sessions::{SessionCommand, SessionOutput, SessionTable, Sessions},
+    shards::{Sharded, backup::CopyInfo, checksum, requests::Reply},
     state_machine::{
         Allowance, Batch, BatchStateMachine, Digest, Encoding, FeedView, Position, Records,
         StateMachineError, discard, encode, guarded, outbox_of, outside_command,
@@ -35,7 +32,7 @@ const LOG_TARGET: &str = "raft_actor::shards::data_group";
 const FORMAT: u8 = 1;
 
 #[derive(Default)]
-pub(super) struct Shards<S> {
+pub(in crate::shards) struct Shards<S> {
     /// Every shard that the group has or once had. Slots stay forever, so that the group recognizes late
     /// commands for old generations.
     slots: BTreeMap<ShardId, Slot<S>>,
@@ -46,7 +43,7 @@ pub(super) struct Shards<S> {
     /// The time of the last entry since the start or the last restore. Only copies for backups use it.
     time: ClusterTime,
     /// Reports `unreadable` to the node.
-    pub(super) impairment: ImpairmentWatch,
+    pub(crate) impairment: ImpairmentWatch,
 }
 
 /// Returns the state of a data group before its first entry.
@@ -62,7 +59,7 @@ struct Slot<S> {
 enum Content<S> {
     Receiving(Vec<Bytes>),
     Serving(Box<Shard<S>>),
-    /// The group serves the shard, but [this replica can't](super::unreadable). Contains the reason.
+    /// The group serves the shard, but this replica can't restore it. Contains the reason.
     Unreadable(String),
     Frozen {
         to: GroupId,
@@ -75,7 +72,7 @@ enum Content<S> {
 
 /// The kind of a [`Content`], without its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Stage {
+pub(crate) enum Stage {
     Receiving,
     Serving,
     Frozen { to: GroupId },
@@ -84,14 +81,14 @@ pub(super) enum Stage {
 
 /// The group that serves one generation of a shard. Later generations compare as greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Owner {
-    pub(super) generation: u64,
-    pub(super) group: GroupId,
+pub(crate) struct Owner {
+    pub(crate) generation: u64,
+    pub(crate) group: GroupId,
 }
 
 /// A command in the log of a data group.
 #[derive(Serialize, Deserialize)]
-pub(super) enum GroupCommand<W> {
+pub(crate) enum GroupCommand<W> {
     Write(ShardId, W),
     /// Creates the first generation of these shards.
     Create(Vec<ShardId>),
@@ -99,9 +96,9 @@ pub(super) enum GroupCommand<W> {
     Step(ShardId, u64, Step),
 }
 
-/// A step of a move. The [module](super) describes them.
+/// A step of a move. The [module](crate::shards) describes them.
 #[derive(Serialize, Deserialize)]
-pub(super) enum Step {
+pub(crate) enum Step {
     /// `version` is the version of the application that the next group uses.
     Freeze {
         to: GroupId,
@@ -127,7 +124,7 @@ pub(super) enum Step {
 }
 
 /// The snapshot of a frozen shard. It is written only when another group or a snapshot needs it.
-pub(super) struct Export {
+pub(crate) struct Export {
     view: Mutex<Option<SnapshotView>>,
     written: OnceLock<Result<(Bytes, u32), String>>,
 }
@@ -153,7 +150,7 @@ impl Export {
     }
 
     /// Returns the snapshot and its checksum. The first call blocks while it writes the snapshot.
-    pub(super) fn bytes(&self) -> Result<(Bytes, u32), String> {
+    pub(crate) fn bytes(&self) -> Result<(Bytes, u32), String> {
         let write = || {
             let view = self.view.lock().unwrap_or_else(PoisonError::into_inner).take();
             let bytes = to_bytes(view.ok_or("the state machine has panicked while it wrote a snapshot")?);
@@ -166,7 +163,7 @@ impl Export {
 }
 
 /// What the router reads from [`Shards`], whose type it does not know.
-pub(super) trait AnyShards {
+pub(crate) trait AnyShards {
     /// Returns the generation and the stage of every shard that the group has or once had.
     fn stages(&self) -> BTreeMap<ShardId, (u64, Stage)>;
 
@@ -463,7 +460,7 @@ fn write_in(command: &[u8]) -> Option<&[u8]> {
 }
 
 /// Returns the bytes before that part.
-pub(super) fn write_prefix(shard: ShardId, buffer: &mut [u8; 6]) -> &[u8] {
+pub(crate) fn write_prefix(shard: ShardId, buffer: &mut [u8; 6]) -> &[u8] {
     postcard::to_slice(&GroupCommand::Write(shard, ()), buffer).expect("a variant and a u32 take six bytes")
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The map marks these shards as awaiting a backup, with a generation that no group has served. They then
 //! travel through the log like moving shards. Nodes reject their requests until the map has removed the mark.
-//! A [missing](super::missing) shard needs no mark.
+//! A missing shard needs no mark.
 
 use std::{
     fs::File,
@@ -15,17 +15,8 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    Sharded, ShardedNode,
-    application::Application,
-    backup::problem,
     copies::{BackupRequest, CopyInfo},
-    data_group::Owner,
-    map::{MapChange, MapCommand, MapError, MapMachine, Placement, SHARDS_MAX, ShardMap},
-    missing::Absence,
-    peers::unreachable,
-    requests::{Reply, Request},
-    routing::{Outcome, Router, Target, write_error},
-    versions::{Probe, allowed_version},
+    problem,
 };
 use crate::{
     backup::{BackupReader, SavedShard},
@@ -34,6 +25,17 @@ use crate::{
     membership::Membership,
     node::{AnyNode, Consistency, FirstState, Leading, creation::found_cluster},
     runtime::{BoxFuture, on_worker, sleep, until},
+    shards::{
+        Sharded,
+        node::ShardedNode,
+        recovery::Absence,
+        requests::{Reply, Request},
+        routing::{Outcome, Router, Target, unreachable, write_error},
+        state::{
+            Application, MapChange, MapCommand, MapError, MapMachine, Owner, Placement, SHARDS_MAX, ShardMap,
+        },
+        versions::{Probe, allowed_version},
+    },
     state_machine::guarded,
     types::{GroupId, NodeId, Role, ShardId, Time},
 };
@@ -48,7 +50,7 @@ const ATTEMPTS_MAX: u32 = 20;
 type Reader = BackupReader<BufReader<File>>;
 
 /// Checks that this build can restore all shards of a backup. Returns the first state of group 0.
-pub(super) fn first_map(application: &'static dyn Application, config: &Config) -> FirstState {
+pub(crate) fn first_map(application: &'static dyn Application, config: &Config) -> FirstState {
     let version_allowed: u32 = allowed_version(application, config);
     Arc::new(move |file| check_shards(application, file, version_allowed))
 }
@@ -75,7 +77,7 @@ fn check_shards(application: &dyn Application, file: &Path, version_allowed: u32
 }
 
 /// The task of the map's leader in a cluster that starts from a backup.
-pub(super) async fn restore_cluster(router: Arc<Router>, leading: Leading<MapMachine>) {
+pub(crate) async fn restore_cluster(router: Arc<Router>, leading: Leading<MapMachine>) {
     router.map.wait_for(|map| !map.groups.is_empty()).await;
     let mut logged: Option<String> = None;
     while let Some(backup) = router.map.get().restores {
@@ -100,7 +102,7 @@ pub(super) async fn restore_cluster(router: Arc<Router>, leading: Leading<MapMac
 
 impl Router {
     /// See [`Groups::found_shards`](crate::Groups::found_shards).
-    pub(super) async fn found(
+    pub(crate) async fn found(
         &self,
         members: Option<Membership>,
         backup: Option<PathBuf>,
@@ -119,7 +121,7 @@ impl Router {
     }
 
     /// Returns when no shard awaits the backup from which the cluster has started, or when the node stops.
-    pub(super) async fn restored(&self) {
+    pub(crate) async fn restored(&self) {
         let restored = self.map.wait_for(|map| !map.groups.is_empty() && map.restores.is_none());
         until(self.map_node.stopped(), restored).await;
     }
@@ -187,12 +189,12 @@ impl Router {
         Ok(awaits_backup.then_some(Target { shard, owner: Owner { generation, group }, waits: false }))
     }
 
-    /// Returns where a shard must be restored if it is [missing](super::missing). If its own group is
+    /// Returns where a shard must be restored if it is missing. If its own group is
     /// unavailable, it does not count as missing, so that a caller can send all shards of a backup.
     ///
     /// The data comes from the group `holder`, or else from a backup. Only one source gets a target, so that
     /// two can't open different generations: the latest copy, or a backup if no copy is left.
-    pub(super) async fn lost(
+    pub(crate) async fn lost(
         &self,
         shard: ShardId,
         holder: Option<GroupId>,
@@ -241,7 +243,7 @@ impl Router {
         Ok(Some(Target { owner: Owner { generation: placement.generation + 1, group: to }, ..target }))
     }
 
-    pub(super) async fn install(&self, target: Target, is_start: bool, data: Bytes) -> Result<(), MapError> {
+    pub(crate) async fn install(&self, target: Target, is_start: bool, data: Bytes) -> Result<(), MapError> {
         // An operator sends a shard in many calls.
         let mut size = self.part_size();
         size.pace = self.routes().install_pace.filter(|_| !is_start).unwrap_or(size.pace);
@@ -253,7 +255,7 @@ impl Router {
         Ok(())
     }
 
-    pub(super) async fn open(&self, target: Target, version: u32, checksum: u32) -> Result<(), MapError> {
+    pub(crate) async fn open(&self, target: Target, version: u32, checksum: u32) -> Result<(), MapError> {
         self.send_step(target, BackupRequest::Open { checksum, version }).await?;
         tracing::info!(target: LOG_TARGET, shard = %target.shard, group = %target.owner.group, "a shard was restored");
         Ok(())
@@ -285,7 +287,7 @@ impl Router {
     }
 
     /// Carries out a [`Request::Leads`].
-    pub(super) async fn leads(&self, group: GroupId) -> bool {
+    pub(crate) async fn leads(&self, group: GroupId) -> bool {
         let Some(replica) = self.routes().replicas.get(&group).cloned() else { return false };
         !replica.has_stopped() && replica.status().await.role == Role::Leader
     }
@@ -322,7 +324,7 @@ impl Router {
     }
 
     /// Returns the group for which a shard was frozen, or `None` if the source has lost this generation.
-    pub(super) async fn frozen_for(&self, source: Target) -> Result<Option<GroupId>, String> {
+    pub(crate) async fn frozen_for(&self, source: Target) -> Result<Option<GroupId>, String> {
         let look: BackupRequest = BackupRequest::Take { backup: 0, consistency: Consistency::Local };
         for node in self.members(source.owner.group) {
             match self.send_to_node(node, source, Request::Backup(look.clone())).await {

@@ -5,13 +5,7 @@
 
 use bytes::Bytes;
 
-use super::{
-    Sharded, ShardedNode,
-    application::Output,
-    requests::{Reply, Request},
-    routing::Router,
-    shard_of, shard_of_command,
-};
+use super::ShardedNode;
 use crate::{
     client::{built_in::note_refusal, keyed::KeyedOutput},
     error::{
@@ -23,6 +17,13 @@ use crate::{
         KeyedRequest, SessionOutput,
         built_in::BuiltIn,
         keys::{Attempts, KeyUse},
+    },
+    shards::{
+        Sharded,
+        requests::{Reply, Request},
+        routing::Router,
+        shard_of, shard_of_command,
+        state::Output,
     },
     state_machine::{StateMachineError, explain_encoding},
     types::ShardId,

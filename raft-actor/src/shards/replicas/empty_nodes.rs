@@ -5,11 +5,11 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use super::{MAP_GROUP, ShardMap, routing::Router};
 use crate::{
     groups::Groups,
     node::{AnyNode, Responses},
     runtime::{on_worker, sleep},
+    shards::{MAP_GROUP, routing::Router, state::ShardMap},
     status::{Evidence, Status},
     storage::GroupStorage,
     types::{GroupId, NodeId, Role},
@@ -21,13 +21,13 @@ const LOG_TARGET: &str = "raft_actor::shards::empty_nodes";
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
 /// Returns false if the storage can't tell.
-pub(super) async fn lacks_data_groups(groups: &Groups, storage: Arc<dyn GroupStorage>) -> bool {
+pub(crate) async fn lacks_data_groups(groups: &Groups, storage: Arc<dyn GroupStorage>) -> bool {
     let stored = on_worker(groups.runtime(), "storage", move || storage.stored_groups()).await;
     stored.and_then(Result::ok).is_some_and(|stored| stored.iter().all(|group| *group == MAP_GROUP))
 }
 
 /// The task of the map's leader.
-pub(super) async fn allow_repairs(router: Arc<Router>) {
+pub(crate) async fn allow_repairs(router: Arc<Router>) {
     let mut reported: BTreeSet<NodeId> = BTreeSet::new();
     loop {
         sleep(router.runtime(), CHECK_EVERY).await;

@@ -5,18 +5,16 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    checksum,
-    data_group::{Export, GroupCommand, Step},
-    replica::Replica,
-    requests::Reply,
-    routing::{Outcome, Router, Target, write_error},
-    shard::index_in,
-};
 use crate::{
     error::WriteError,
     node::{Consistency, counter_floor},
     runtime::on_worker,
+    shards::{
+        checksum,
+        requests::Reply,
+        routing::{Outcome, Router, Target, write_error},
+        state::{Export, GroupCommand, Replica, Step, index_in},
+    },
     state_machine::guarded,
     types::{GroupId, ShardId, Time},
 };
@@ -26,7 +24,7 @@ const UNUSED_MAX: u32 = 4;
 
 /// A request to a member of a data group.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) enum BackupRequest {
+pub(crate) enum BackupRequest {
     /// Holds a copy of the shard, instead of the previous copy for this backup.
     Take { backup: u64, consistency: Consistency },
     /// Returns a part of that copy. The last part releases the copy.
@@ -39,20 +37,20 @@ pub(super) enum BackupRequest {
 
 /// Describes a copy of a shard. Newer copies compare as greater.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct CopyInfo {
-    pub(super) generation: u64,
+pub(crate) struct CopyInfo {
+    pub(crate) generation: u64,
     /// The next group of a frozen shard.
-    pub(super) frozen_for: Option<GroupId>,
+    pub(crate) frozen_for: Option<GroupId>,
     /// The index of a shard that is not frozen.
-    pub(super) index: u64,
+    pub(crate) index: u64,
     /// The version of the application that is in force.
-    pub(super) version: u32,
+    pub(crate) version: u32,
 }
 
 /// The copy that this node holds for each backup.
-pub(super) type Copies = BTreeMap<u64, Held>;
+pub(crate) type Copies = BTreeMap<u64, Held>;
 
-pub(super) struct Held {
+pub(crate) struct Held {
     /// The shard, and the generation that the backup has asked for.
     of: (ShardId, u64),
     export: Arc<Export>,
@@ -60,7 +58,7 @@ pub(super) struct Held {
 }
 
 impl Router {
-    pub(super) async fn serve_backup(
+    pub(crate) async fn serve_backup(
         &self,
         replica: &Replica,
         target: Target,
@@ -136,7 +134,7 @@ impl Router {
     }
 
     /// Frees the copies of backups that have ended.
-    pub(super) fn drop_unused_copies(&self) {
+    pub(crate) fn drop_unused_copies(&self) {
         let (now, unused_max): (Time, Duration) =
             (self.runtime().now(), self.config.request_timeout.saturating_mul(UNUSED_MAX));
         let is_unused = |_: &u64, held: &mut Held| {

@@ -5,15 +5,7 @@ use std::{convert::Infallible, pin::pin, sync::Arc};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use super::{
-    MAP_GROUP,
-    application::{EncodedWrite, Input},
-    concurrent::try_for_each,
-    peers::REPLY_BYTES_MAX,
-    replica::Replica,
-    requests::{Reply, Request},
-    routing::{self, Outcome, Replied, Router, Target},
-};
+use super::{Outcome, Replied, Router, Target, peers::REPLY_BYTES_MAX};
 use crate::{
     compat::shards::check_legacy_write,
     error::{SessionError, WriteError, wording::cannot_decode},
@@ -21,6 +13,12 @@ use crate::{
     node::AnyNode,
     runtime::{Affinity, Permit, timeout},
     sessions::{SessionCommand, SessionOutput, built_in::BuiltIn},
+    shards::{
+        MAP_GROUP,
+        concurrent::try_for_each,
+        requests::{Reply, Request},
+        state::{EncodedWrite, Input, Replica},
+    },
     state_machine::{Allowance, Encoding, StateMachineError, reason_of},
     types::{GroupId, NodeId},
 };
@@ -31,7 +29,7 @@ const LOG_TARGET: &str = "raft_actor::shards::forwarding";
 /// Sending requests.
 impl Router {
     /// Sends a write as the application encodes it for the log, so that any of its releases can read it.
-    pub(super) async fn forward_write(
+    pub(crate) async fn forward_write(
         &self,
         node: NodeId,
         target: Target,
@@ -50,7 +48,7 @@ impl Router {
         }
     }
 
-    pub(super) async fn forward(&self, node: NodeId, target: Target, request: Request) -> Replied {
+    pub(crate) async fn forward(&self, node: NodeId, target: Target, request: Request) -> Replied {
         let unusable = |error: StateMachineError| malformed(self.application.encoding(), error.to_string());
         let command_bytes: Option<usize> =
             if let Request::Command { command, .. } = &request { Some(command.len()) } else { None };
@@ -76,7 +74,7 @@ impl Router {
     }
 
     /// Waits until the requests between this node and the others have ended, and prevents new ones.
-    pub(super) async fn prepare_stop(&self) {
+    pub(crate) async fn prepare_stop(&self) {
         self.await_successors().await;
         self.announce_stop().await;
         timeout(self.runtime(), self.config.election_timeout_max, self.peers.close()).await;
@@ -121,7 +119,7 @@ impl Router {
 /// Receiving requests.
 impl Router {
     /// Receives the requests and the replies of other nodes.
-    pub(super) async fn serve_peers(self: Arc<Self>, mut messages: mpsc::Receiver<Envelope>) {
+    pub(crate) async fn serve_peers(self: Arc<Self>, mut messages: mpsc::Receiver<Envelope>) {
         while let Some(envelope) = messages.recv().await {
             let (from, router) = (envelope.from, self.clone());
             let Some(request) = self.peers.receive(envelope) else { continue };
@@ -179,7 +177,7 @@ impl Router {
 
     /// Carries out a [`Request::Command`]. It never fails with `Malformed`, which the sender would take for
     /// the reply of release 9cbe1214.
-    pub(super) async fn write_encoded(
+    pub(crate) async fn write_encoded(
         &self,
         replica: &Replica,
         target: Target,
@@ -200,7 +198,7 @@ impl Router {
         };
         let outcome = match BuiltIn::begins(&command) {
             true => self.application.submit_encoded(replica, None, target.shard, since, &command).await,
-            false => routing::write(replica, target.shard, write).await,
+            false => super::write(replica, target.shard, write).await,
         };
         match outcome {
             Err(error @ WriteError::Malformed) => {

@@ -7,15 +7,13 @@
 
 use std::collections::BTreeMap;
 
-use super::{
-    data_group::{Owner, Stage, Step},
-    map::{MapChange, MapCommand, Placement, ShardMap},
-    migration::{Error, Migrations},
-    routing::Target,
-    transfer::{ShardCopy, export},
-};
 use crate::{
     node::counter_floor,
+    shards::{
+        moves::{Error, Migrations, ShardCopy, export},
+        routing::Target,
+        state::{MapChange, MapCommand, Owner, Placement, ShardMap, Stage, Step},
+    },
     types::{GroupId, LogIndex, ShardId},
 };
 
@@ -24,7 +22,7 @@ const LOG_TARGET: &str = "raft_actor::shards::mismatch";
 
 impl Migrations {
     /// `stages` must come from a linearizable read that has begun after the node got `map`.
-    pub(super) async fn resolve_mismatches(
+    pub(crate) async fn resolve_mismatches(
         &self,
         map: &ShardMap,
         stages: &mut BTreeMap<ShardId, (u64, Stage)>,
@@ -82,7 +80,7 @@ impl Migrations {
 
     /// Restores a missing shard from this group's frozen copy, if no group has a later one. Returns whether
     /// it has done so.
-    pub(super) async fn offer_copy(&self, shard: ShardId, generation: u64) -> Result<bool, Error> {
+    pub(crate) async fn offer_copy(&self, shard: ShardId, generation: u64) -> Result<bool, Error> {
         let holder = self.replica.group();
         let Some(target) = self.router.lost(shard, Some(holder)).await? else { return Ok(false) };
         let to = target.owner.group;

@@ -6,17 +6,17 @@
 
 use std::sync::Arc;
 
-use super::{
-    replica::Replica,
-    routing::{Router, WAIT_MAX},
-};
 use crate::{
     node::ImpairmentWatch,
     runtime::{sleep, timeout, until},
+    shards::{
+        routing::{Router, WAIT_MAX},
+        state::Replica,
+    },
 };
 
 /// Tells the core and the status whether the replica has an unreadable shard. Ends with the replica.
-pub(super) async fn watch(router: Arc<Router>, replica: Replica, impairment: ImpairmentWatch) {
+pub(crate) async fn watch(router: Arc<Router>, replica: Replica, impairment: ImpairmentWatch) {
     let follow = async {
         loop {
             impairment.wait_for(Option::is_some).await;
@@ -35,7 +35,7 @@ pub(super) async fn watch(router: Arc<Router>, replica: Replica, impairment: Imp
 }
 
 /// Takes a snapshot that is expected to fail, which puts the reason into the status.
-pub(super) async fn report_snapshot_error(replica: &Replica) {
+pub(crate) async fn report_snapshot_error(replica: &Replica) {
     if replica.status().await.snapshot_error.is_none() {
         let _ = replica.snapshot().await;
     }

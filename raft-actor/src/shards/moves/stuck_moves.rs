@@ -5,8 +5,8 @@ use std::{
     time::Duration,
 };
 
-use super::map::ShardMap;
 use crate::{
+    shards::state::ShardMap,
     status::{Alarm, problems::ProblemKind},
     types::{GroupId, ShardId, Time},
 };
@@ -15,7 +15,7 @@ const STUCK_AFTER: Duration = Duration::from_secs(30);
 
 /// The groups that await shards. Every node keeps their times, so a new leader does not end an alarm.
 #[derive(Default)]
-pub(super) struct Arrivals(BTreeMap<GroupId, Awaited>);
+pub(crate) struct Arrivals(BTreeMap<GroupId, Awaited>);
 
 #[derive(Default)]
 struct Awaited {
@@ -26,7 +26,7 @@ struct Awaited {
 }
 
 impl Arrivals {
-    pub(super) fn follow(&mut self, map: &ShardMap, now: Time) {
+    pub(crate) fn follow(&mut self, map: &ShardMap, now: Time) {
         let mut before = std::mem::take(&mut self.0);
         for (shard, group) in map.placements().filter_map(|(shard, it)| Some((shard, it.moving_to?))) {
             self.0.entry(group).or_default().shards.insert(shard);
@@ -38,18 +38,18 @@ impl Arrivals {
     }
 
     /// Called for each copied part. After an error, only an arrival counts, because each retry copies again.
-    pub(super) fn note_progress(&mut self, group: GroupId, now: Time) {
+    pub(crate) fn note_progress(&mut self, group: GroupId, now: Time) {
         if let Some(awaited) = self.0.get_mut(&group).filter(|it| it.error.is_none()) {
             awaited.since = now;
         }
     }
 
-    pub(super) fn note_error(&mut self, group: GroupId, error: &str) {
+    pub(crate) fn note_error(&mut self, group: GroupId, error: &str) {
         self.0.entry(group).and_modify(|awaited| awaited.error = Some(error.to_owned()));
     }
 
     /// Only the leader of a group reports it, because it pulls the shards, and knows the cause.
-    pub(super) fn alarms(&self, now: Time, leads: impl Fn(&GroupId) -> bool) -> Vec<Alarm> {
+    pub(crate) fn alarms(&self, now: Time, leads: impl Fn(&GroupId) -> bool) -> Vec<Alarm> {
         let stuck = self.0.iter().filter(|(group, it)| now.since(it.since) >= STUCK_AFTER && leads(group));
         Vec::from_iter(stuck.map(|(group, Awaited { error, .. })| {
             ProblemKind::MoveStuck.alarm(format!(

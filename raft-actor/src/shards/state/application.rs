@@ -8,10 +8,7 @@ use std::{any::Any, marker::PhantomData};
 use bytes::Bytes;
 
 use super::{
-    Sharded,
     data_group::{AnyShards, GroupCommand, Shards},
-    requests::{Reply, Request},
-    routing::{Outcome, Target},
     shard::Shard,
 };
 use crate::{
@@ -19,6 +16,11 @@ use crate::{
     node::{ImpairmentWatch, Node, NodeBuilder, Untyped, downcast},
     runtime::BoxFuture,
     sessions::{SessionCommand, Sessions},
+    shards::{
+        Sharded,
+        requests::{Reply, Request},
+        routing::{Outcome, Target},
+    },
     state_machine::{
         BatchStateMachine, Encoding, StateMachineError, build_of, check_decodable, encode, encode_or_explain,
     },
@@ -28,7 +30,7 @@ use crate::{
 const OWN_TYPES: &str = "a node handles only the types of its application";
 
 /// A command or a query.
-pub(super) struct Input(Box<dyn CloneAny>);
+pub(crate) struct Input(Box<dyn CloneAny>);
 
 trait CloneAny: Any + Send {
     fn clone_box(&self) -> Box<dyn CloneAny>;
@@ -47,40 +49,40 @@ impl Clone for Input {
 }
 
 impl Input {
-    pub(super) fn new<T: Any + Clone + Send>(value: T) -> Input {
+    pub(crate) fn new<T: Any + Clone + Send>(value: T) -> Input {
         Input(Box::new(value))
     }
 
-    pub(super) fn take<T: Any>(self) -> T {
+    pub(crate) fn take<T: Any>(self) -> T {
         Output(self.0).take()
     }
 }
 
 /// The output of a command, or the answer to a query.
-pub(super) struct Output(Box<dyn Any + Send>);
+pub(crate) struct Output(Box<dyn Any + Send>);
 
 impl Output {
-    pub(super) fn new<T: Any + Send>(value: T) -> Output {
+    pub(crate) fn new<T: Any + Send>(value: T) -> Output {
         Output(Box::new(value))
     }
 
-    pub(super) fn take<T: Any>(self) -> T {
+    pub(crate) fn take<T: Any>(self) -> T {
         *self.0.downcast().expect(OWN_TYPES)
     }
 }
 
-pub(super) struct EncodedWrite {
+pub(crate) struct EncodedWrite {
     /// The write in the encoding of the log.
-    pub(super) command: Bytes,
+    pub(crate) command: Bytes,
     /// The version that has introduced it.
-    pub(super) since: u32,
-    pub(super) write: SessionCommand<Input>,
+    pub(crate) since: u32,
+    pub(crate) write: SessionCommand<Input>,
 }
 
 /// The reply of another node, with the leader of the group as that node knows it.
 type Replied = (Option<NodeId>, Outcome);
 
-pub(super) trait Application: Send + Sync {
+pub(crate) trait Application: Send + Sync {
     fn encoding(&self) -> Encoding;
     /// The newest version that this build can apply.
     fn version(&self) -> u32;
@@ -124,7 +126,7 @@ pub(super) trait Application: Send + Sync {
     fn decode_reply(&self, bytes: &[u8]) -> Result<Replied, StateMachineError>;
 }
 
-pub(super) fn application<S: Sharded>() -> &'static dyn Application {
+pub(crate) fn application<S: Sharded>() -> &'static dyn Application {
     const { &Typed::<S>(PhantomData) }
 }
 

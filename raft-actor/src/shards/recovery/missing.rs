@@ -8,18 +8,16 @@ use std::{
     sync::Arc,
 };
 
-use super::{
-    copies::{BackupRequest, CopyInfo},
-    data_group::{Owner, Stage},
-    map::{GroupState, Placement, ShardMap},
-    migration::{Error, RETRY_MAX, RETRY_MIN},
-    replica::Replica,
-    requests::{Reply, Request},
-    routing::{Outcome, Router, Target},
-};
 use crate::{
     node::Consistency,
     runtime::{Backoff, sleep},
+    shards::{
+        backup::{BackupRequest, CopyInfo},
+        moves::{Error, RETRY_MAX, RETRY_MIN},
+        requests::{Reply, Request},
+        routing::{Outcome, Router, Target},
+        state::{GroupState, Owner, Placement, Replica, ShardMap, Stage},
+    },
     status::{Alarm, Evidence, problems::ProblemKind},
     types::{GroupId, ShardId},
 };
@@ -32,7 +30,7 @@ const NAMED_MAX: usize = 8;
 
 /// Why a shard counts as unavailable although its group works.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Absence {
+pub(crate) enum Absence {
     Unchecked,
     /// The trail of its moves ends at this group, which has no copy.
     Lost(Owner),
@@ -42,14 +40,14 @@ pub(super) enum Absence {
 
 /// What a replica knows about the shards of its group. Those that are present have no entry.
 #[derive(Clone, Default, PartialEq)]
-pub(super) struct Absences(BTreeMap<ShardId, Absence>);
+pub(crate) struct Absences(BTreeMap<ShardId, Absence>);
 
 impl Absences {
-    pub(super) fn unchecked(map: &ShardMap, group: GroupId) -> Absences {
+    pub(crate) fn unchecked(map: &ShardMap, group: GroupId) -> Absences {
         Absences(owned(map, group).map(|(shard, _)| (shard, Absence::Unchecked)).collect())
     }
 
-    pub(super) fn add_to(&self, evidence: &mut Evidence, group: GroupId) {
+    pub(crate) fn add_to(&self, evidence: &mut Evidence, group: GroupId) {
         for (&shard, absence) in &self.0 {
             match absence {
                 Absence::Lost(_) => evidence.missing_shards.insert(shard),
@@ -102,7 +100,7 @@ fn owned(map: &ShardMap, group: GroupId) -> impl Iterator<Item = (ShardId, Place
 }
 
 /// Keeps the [`Absences`] of a replica current.
-pub(super) async fn watch(router: Arc<Router>, replica: Replica) {
+pub(crate) async fn watch(router: Arc<Router>, replica: Replica) {
     let (group, mut backoff) = (replica.group(), Backoff::new(RETRY_MIN, RETRY_MAX));
     loop {
         let map = router.map.get();
@@ -149,7 +147,7 @@ async fn check(router: &Router, replica: &Replica, map: &ShardMap) -> Result<boo
 impl Router {
     /// Follows the moves of a shard from its placement on. Returns `None` if a group has the shard, or if the
     /// placement is outdated.
-    pub(super) async fn search(
+    pub(crate) async fn search(
         &self,
         map: &ShardMap,
         shard: ShardId,
@@ -178,7 +176,7 @@ impl Router {
     }
 
     /// Returns the latest copy of a shard that any group has.
-    pub(super) async fn latest_copy(&self, map: &ShardMap, shard: ShardId) -> Result<Option<Owner>, String> {
+    pub(crate) async fn latest_copy(&self, map: &ShardMap, shard: ShardId) -> Result<Option<Owner>, String> {
         let mut latest = None;
         for (&group, _) in map.groups.iter().filter(|(_, it)| it.state != GroupState::Starting) {
             match self.look(shard, Owner { generation: 1, group }).await {
@@ -198,13 +196,13 @@ impl Router {
     }
 
     /// Asks a group for this generation of a shard, or a later one.
-    pub(super) async fn look(&self, shard: ShardId, owner: Owner) -> Outcome {
+    pub(crate) async fn look(&self, shard: ShardId, owner: Owner) -> Outcome {
         let take = BackupRequest::Take { backup: 0, consistency: Consistency::Linearizable };
         self.send_to_group(Target { shard, owner, waits: false }, Request::Backup(take)).await
     }
 
     /// The router's copy of the map may be late.
-    pub(super) async fn is_current(&self, shard: ShardId, placement: Placement) -> Result<bool, Error> {
+    pub(crate) async fn is_current(&self, shard: ShardId, placement: Placement) -> Result<bool, Error> {
         Ok(self.map_node.read(move |map| map.0.placement(shard) == Ok(placement)).await?)
     }
 }

@@ -5,20 +5,20 @@ use std::ops::Deref;
 use super::{
     application::{Application, Input},
     data_group::{AnyShards, GroupCommand},
-    routing::Outcome,
 };
 use crate::{
     error::ReadError,
     node::{Consistency, Node, Untyped},
     sessions::SessionCommand,
+    shards::routing::Outcome,
     types::Term,
 };
 
 /// Replaces the methods of [`Node`] that need the type of the state machine.
 #[derive(Clone)]
-pub(super) struct Replica {
-    pub(super) node: Node<Untyped>,
-    pub(super) application: &'static dyn Application,
+pub(crate) struct Replica {
+    pub(crate) node: Node<Untyped>,
+    pub(crate) application: &'static dyn Application,
 }
 
 impl Deref for Replica {
@@ -30,16 +30,16 @@ impl Deref for Replica {
 }
 
 impl Replica {
-    pub(super) async fn write(&self, command: GroupCommand<SessionCommand<Input>>) -> Outcome {
+    pub(crate) async fn write(&self, command: GroupCommand<SessionCommand<Input>>) -> Outcome {
         self.application.submit(&self.node, None, command).await
     }
 
     /// The command enters the log while this replica leads `term`, or not at all.
-    pub(super) async fn write_in(&self, term: Term, command: GroupCommand<SessionCommand<Input>>) -> Outcome {
+    pub(crate) async fn write_in(&self, term: Term, command: GroupCommand<SessionCommand<Input>>) -> Outcome {
         self.application.submit(&self.node, Some(term), command).await
     }
 
-    pub(super) async fn read<R: Send + 'static>(
+    pub(crate) async fn read<R: Send + 'static>(
         &self,
         look: impl FnOnce(&dyn AnyShards) -> R + Send + 'static,
     ) -> Result<R, ReadError> {
@@ -47,7 +47,7 @@ impl Replica {
         self.node.read_any(Consistency::Linearizable, move |state| look(application.shards(state))).await
     }
 
-    pub(super) async fn wait_for<R: Send + 'static>(
+    pub(crate) async fn wait_for<R: Send + 'static>(
         &self,
         mut look: impl FnMut(&dyn AnyShards) -> Option<R> + Send + 'static,
     ) -> Result<R, ReadError> {
@@ -55,7 +55,7 @@ impl Replica {
         self.node.wait_for_any(move |state| look(application.shards(state))).await
     }
 
-    pub(super) async fn inspect<R: Send + 'static>(
+    pub(crate) async fn inspect<R: Send + 'static>(
         &self,
         look: impl FnOnce(&mut dyn AnyShards) -> R + Send + 'static,
     ) -> Option<R> {

@@ -8,28 +8,26 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::{Bytes, BytesMut};
 use tokio::sync::OnceCell;
 
-use super::{
-    data_group::{GroupCommand, Step},
-    part_size::PartSize,
-    replica::Replica,
-    requests::{Reply, Request},
-    routing::{Outcome, Router, Target, WAIT_MAX},
-    unreadable::report_snapshot_error,
-    versions::Probe,
-};
+use super::unreadable::report_snapshot_error;
 use crate::{
     compat::shards::{exporters_for_legacy, legacy_node},
     error::WriteError,
     membership::Membership,
     runtime::{BoxFuture, on_worker, timeout},
+    shards::{
+        requests::{Reply, Request},
+        routing::{Outcome, PartSize, Router, Target, WAIT_MAX},
+        state::{GroupCommand, Replica, Step},
+        versions::Probe,
+    },
     state_machine::guarded,
     types::{GroupId, NodeId, ShardId},
 };
 
 /// The snapshot of a frozen shard, as one node has written it.
-pub(super) struct ShardCopy {
-    pub(super) bytes: Bytes,
-    pub(super) checksum: u32,
+pub(crate) struct ShardCopy {
+    pub(crate) bytes: Bytes,
+    pub(crate) checksum: u32,
 }
 
 /// Whether a node can restore a copy. The error contains the reason.
@@ -37,10 +35,10 @@ type Verdict = Result<(), String>;
 
 /// The verdicts of this node, by shard, generation and checksum. A trial can take longer than
 /// `request_timeout`, so the leader's next attempt must find its result.
-pub(super) type Trials = BTreeMap<(ShardId, u64, u32), Arc<OnceCell<Verdict>>>;
+pub(crate) type Trials = BTreeMap<(ShardId, u64, u32), Arc<OnceCell<Verdict>>>;
 
 /// One attempt of a leader to fetch a shard.
-pub(super) struct Transfer<'a> {
+pub(crate) struct Transfer<'a> {
     router: &'a Router,
     source: Target,
     to: GroupId,
@@ -53,7 +51,7 @@ pub(super) struct Transfer<'a> {
 
 impl<'a> Transfer<'a> {
     /// Freezes the shard for the group `to`. From then on, the shard is unavailable.
-    pub(super) async fn begin(
+    pub(crate) async fn begin(
         router: &'a Router,
         source: Target,
         to: GroupId,
@@ -105,7 +103,7 @@ impl<'a> Transfer<'a> {
 
     /// Returns a copy that a quorum can restore, if possible one to which no member objects. A member that
     /// can't restore it [keeps running without the shard](super::unreadable).
-    pub(super) async fn fetch(&self) -> Result<ShardCopy, String> {
+    pub(crate) async fn fetch(&self) -> Result<ShardCopy, String> {
         let mut for_quorum: Option<ShardCopy> = None;
         let mut problems: Vec<String> = Vec::new();
         let export = |offset, bytes_max| {
@@ -168,23 +166,23 @@ impl<'a> Transfer<'a> {
     }
 }
 
-pub(super) fn export(offset: u64, bytes_max: u64) -> Request {
+pub(crate) fn export(offset: u64, bytes_max: u64) -> Request {
     Request::Export { offset, bytes_max }
 }
 
 impl Router {
-    pub(super) fn part_size(&self) -> PartSize<'_> {
+    pub(crate) fn part_size(&self) -> PartSize<'_> {
         PartSize::new(self.runtime(), &self.config)
     }
 
     /// Called when a part of a shard has reached `group`.
-    pub(super) fn note_progress(&self, group: GroupId) {
+    pub(crate) fn note_progress(&self, group: GroupId) {
         self.routes().arrivals.note_progress(group, self.runtime().now());
     }
 
     /// Carries out a [`Request::Freeze`], unless the snapshot of the shard would not restore its state. A
     /// frozen shard could neither move nor accept the write that repairs it.
-    pub(super) async fn freeze(
+    pub(crate) async fn freeze(
         &self,
         replica: &Replica,
         Target { shard, owner, .. }: Target,
@@ -210,7 +208,7 @@ impl Router {
     }
 
     /// Carries out a [`Request::Check`]. The future is boxed because it can carry out further requests.
-    pub(super) fn check(&self, source: Target, exporter: NodeId, checksum: u32) -> BoxFuture<'_, Outcome> {
+    pub(crate) fn check(&self, source: Target, exporter: NodeId, checksum: u32) -> BoxFuture<'_, Outcome> {
         let key: (ShardId, u64, u32) = (source.shard, source.owner.generation, checksum);
         let trial: Arc<OnceCell<Verdict>> = {
             let trials: &mut Trials = &mut self.routes().trials;
@@ -237,7 +235,7 @@ impl Router {
     }
 
     /// All parts must come from the same node, because two nodes may encode the same state differently.
-    pub(super) async fn download(
+    pub(crate) async fn download(
         &self,
         node: NodeId,
         source: Target,
@@ -258,7 +256,7 @@ impl Router {
             bytes.reserve((size as usize).saturating_sub(bytes.len()));
             bytes.extend_from_slice(&part);
             if bytes.len() as u64 >= size {
-                if super::checksum(&bytes) != checksum {
+                if crate::shards::checksum(&bytes) != checksum {
                     return Err(format!("node {node} has sent parts of different snapshots"));
                 }
                 return Ok(ShardCopy { bytes: bytes.freeze(), checksum });

@@ -1,0 +1,18 @@
+//! The replicated state of the map and of the data groups, and the handles to it.
+
+mod application;
+pub(super) mod balance;
+mod data_group;
+mod map;
+mod replica;
+mod shard;
+
+pub use self::map::{DataGroup, GroupState, MapChange, MapError, Placement, ShardMap};
+pub(super) use self::{
+    application::{Application, EncodedWrite, Input, Output, application},
+    data_group::{Export, GroupCommand, Owner, Shards, Stage, Step, write_prefix},
+    map::{FEW_GROUPS_MAX, GROUPS_MAX, MapCommand, MapMachine, needs_join_many},
+    replica::Replica,
+    shard::{Shard, index_in},
+};
+pub(crate) use self::{data_group::group_machine, map::SHARDS_MAX};
