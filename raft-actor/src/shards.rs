@@ -39,6 +39,8 @@ mod routing;
 mod state;
 pub(crate) mod versions;
 
+use std::time::Duration;
+
 use crc_fast::CrcAlgorithm;
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -57,6 +59,12 @@ use crate::{
 
 /// The Raft group that holds the [`ShardMap`]. Every node is a member of it, as a voter or as a learner.
 pub const MAP_GROUP: GroupId = GroupId(0);
+
+/// The limits for the delay after a step of a move or a recovery has failed.
+const RETRY_MIN: Duration = Duration::from_millis(50);
+const RETRY_MAX: Duration = Duration::from_secs(1);
+
+type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// A state machine that can be divided into shards. [`Default`] creates an empty shard.
 ///

@@ -18,13 +18,13 @@ use bytes::Bytes;
 
 use self::hold::Hold;
 pub(super) use self::{
-    copies::{BackupRequest, Copies, CopyInfo},
+    copies::Copies,
     restore::{first_map, restore_cluster},
 };
 use super::{
-    requests::{Reply, Request},
-    routing::{Outcome, RETRY_MAX, RETRY_MIN, Router, Target},
-    state::{Owner, Placement},
+    requests::{BackupRequest, CopyInfo, Outcome, Owner, Reply, Request, Target, problem},
+    routing::{RETRY_MAX, RETRY_MIN, Router},
+    state::Placement,
 };
 use crate::{
     backup::{Header, SavedShard, ShardWriter},
@@ -301,17 +301,5 @@ impl Search<'_> {
 
     fn target(&self, owner: Owner) -> Target {
         Target { shard: self.shard, owner, waits: false }
-    }
-}
-
-/// Describes why a node has not carried out a [`BackupRequest`].
-pub(super) fn problem(outcome: Outcome) -> String {
-    match outcome {
-        Ok(Reply::Step(Err(reason))) | Err(WriteError::Rejected { reason }) => reason,
-        Ok(_) => "unexpected reply".to_owned(),
-        Err(WriteError::LEGACY_REPLY) => "its release has no backups of shards; upgrade it".to_owned(),
-        Err(WriteError::Unknown) => "no reply in time".to_owned(),
-        Err(WriteError::Stopped) => "it does not run the group".to_owned(),
-        Err(error) => error.to_string(),
     }
 }

@@ -6,10 +6,8 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use super::{
-    requests::{NOT_LEADER, Reply, Request},
-    routing::Target,
-    state::{GroupCommand, GroupState, MapChange, MapCommand, Owner, Placement, Stage, Step},
-    versions::Release,
+    requests::{NOT_LEADER, Owner, Release, Reply, Request, Target},
+    state::{GroupCommand, GroupState, MapChange, MapCommand, Placement, Stage, Step},
 };
 use crate::{
     node::Consistency,

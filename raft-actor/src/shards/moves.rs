@@ -8,18 +8,17 @@ pub(super) mod unreadable;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::Duration,
 };
 
 use self::transfer::Transfer;
 pub(super) use self::{
     stuck_moves::Arrivals,
     transfer::{ShardCopy, Trials, export},
-    unreadable::report_snapshot_error,
 };
 use super::{
-    requests::{Reply, Request},
-    routing::{Router, Target, WAIT_MAX},
+    Error, RETRY_MAX, RETRY_MIN,
+    requests::{Reply, Request, Target},
+    routing::{Router, WAIT_MAX},
     state::{
         GroupCommand, GroupState, MapCommand, MapError, MapMachine, Placement, Replica, ShardMap, Stage, Step,
     },
@@ -32,13 +31,6 @@ use crate::{
 
 /// Users' log filters name this target.
 const LOG_TARGET: &str = "raft_actor::shards::migration";
-
-/// The limits for the delay after a step has failed.
-pub(super) const RETRY_MIN: Duration = Duration::from_millis(50);
-pub(super) const RETRY_MAX: Duration = Duration::from_secs(1);
-
-pub(super) type Error = Box<dyn std::error::Error + Send + Sync>;
-
 pub(super) struct Migrations {
     pub(super) router: Arc<Router>,
     pub(super) replica: Replica,

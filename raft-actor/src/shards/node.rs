@@ -16,12 +16,12 @@ use super::{
         allow_repairs, follow_map, lacks_data_groups, lead_successions, repair, report_members, run_replicas,
         with_storage,
     },
-    requests::{Reply, Request},
-    routing::{Outcome, Router, read_error},
+    requests::{Input, Outcome, Output, Reply, Request, read_error},
+    routing::Router,
     shard_of_command, shard_of_query,
     state::{
-        Application, FEW_GROUPS_MAX, GROUPS_MAX, Input, MapChange, MapCommand, MapError, MapMachine, Output,
-        SHARDS_MAX, Shard, ShardMap, Shards, application, balance, needs_join_many, write_prefix,
+        Application, FEW_GROUPS_MAX, GROUPS_MAX, MapChange, MapCommand, MapError, MapMachine, SHARDS_MAX,
+        Shard, ShardMap, Shards, application, balance, needs_join_many, write_prefix,
     },
     versions::{Probe, follow_versions},
 };

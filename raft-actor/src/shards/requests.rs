@@ -3,23 +3,45 @@
 //! In the router, they contain the application's values without a type. They have the types only while they
 //! are encoded or applied.
 
+use std::any::Any;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    backup::{BackupRequest, CopyInfo},
-    state::{Input, Output, Owner},
-    versions::Release,
-};
+use super::MAP_GROUP;
 use crate::{
+    error::{ReadError, WriteError},
     node::Consistency,
     sessions::{SessionCommand, SessionOutput},
     state_machine::Page,
-    types::{GroupId, LogIndex, NodeId},
+    types::{GroupId, LogIndex, NodeId, ShardId},
 };
 
 /// The reason with which a follower of any release refuses a [`Request::TakeOver`].
 pub(super) const NOT_LEADER: &str = "";
+
+/// The group that serves one generation of a shard. Later generations compare as greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Owner {
+    pub(super) generation: u64,
+    pub(super) group: GroupId,
+}
+
+/// The receiver of a [`Request`].
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Target {
+    pub(super) shard: ShardId,
+    pub(super) owner: Owner,
+    /// Whether the request waits until the group has opened the shard. Otherwise, repeated writes would fill
+    /// the log during a move.
+    pub(super) waits: bool,
+}
+
+impl Target {
+    /// The target of a request that concerns no shard.
+    pub(super) const NODE: Target =
+        Target { shard: ShardId(0), owner: Owner { generation: 0, group: MAP_GROUP }, waits: false };
+}
 
 /// A request for one shard.
 #[derive(Clone, Serialize, Deserialize)]
@@ -98,6 +120,19 @@ impl<C, Q> Request<C, Q> {
     }
 }
 
+/// A request to a member of a data group.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) enum BackupRequest {
+    /// Holds a copy of the shard, instead of the previous copy for this backup.
+    Take { backup: u64, consistency: Consistency },
+    /// Returns a part of that copy. The last part releases the copy.
+    Part { backup: u64, offset: u64, bytes_max: u64 },
+    /// Stores a part of a shard from a backup.
+    Install { is_first: bool, part: Bytes },
+    /// Starts serving that shard. `version` was in force when it was saved.
+    Open { checksum: u32, version: u32 },
+}
+
 /// The reply of a data group to a command or a read.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Reply<O = Output, A = Output> {
@@ -148,5 +183,115 @@ impl<O, A> Reply<O, A> {
             Reply::Stages(stages) => Reply::Stages(stages),
             Reply::Held(held) => Reply::Held(held),
         }
+    }
+}
+
+/// Describes a copy of a shard. Newer copies compare as greater.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct CopyInfo {
+    pub(super) generation: u64,
+    /// The next group of a frozen shard.
+    pub(super) frozen_for: Option<GroupId>,
+    /// The index of a shard that is not frozen.
+    pub(super) index: u64,
+    /// The version of the application that is in force.
+    pub(super) version: u32,
+}
+
+/// What a node reports about its program.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Release {
+    /// Equal on nodes that run copies of one executable.
+    pub(super) build: u64,
+    /// The newest version that the node can apply.
+    pub(crate) version: u32,
+    /// The same, limited by `version_max`.
+    pub(super) allowed: u32,
+    /// The version of the cluster, as far as the node knows.
+    pub(super) decided: u32,
+}
+
+pub(super) type Outcome = Result<Reply, WriteError>;
+
+pub(super) fn unreachable(reason: impl ToString) -> WriteError {
+    WriteError::Unreachable { reason: reason.to_string() }
+}
+
+/// Converts the error of a read, so that all requests can share one error type.
+pub(super) fn write_error(error: ReadError) -> WriteError {
+    match error {
+        ReadError::NotLeader { leader } => WriteError::NotLeader { leader },
+        ReadError::Overloaded => WriteError::Overloaded,
+        ReadError::Stopped => WriteError::Stopped,
+        ReadError::Unreachable { reason } => WriteError::Unreachable { reason },
+        _ => WriteError::Unknown,
+    }
+}
+
+/// Converts the error of a request back for the caller of a read.
+pub(super) fn read_error(error: WriteError) -> ReadError {
+    match error {
+        WriteError::NotLeader { leader } => ReadError::NotLeader { leader },
+        WriteError::Overloaded => ReadError::Overloaded,
+        WriteError::Stopped => ReadError::Stopped,
+        WriteError::Unknown => ReadError::TimedOut,
+        WriteError::Unreachable { reason } => ReadError::Unreachable { reason },
+        other => ReadError::Rejected { reason: other.to_string() },
+    }
+}
+
+/// Describes why a node has not carried out a [`BackupRequest`].
+pub(super) fn problem(outcome: Outcome) -> String {
+    match outcome {
+        Ok(Reply::Step(Err(reason))) | Err(WriteError::Rejected { reason }) => reason,
+        Ok(_) => "unexpected reply".to_owned(),
+        Err(WriteError::LEGACY_REPLY) => "its release has no backups of shards; upgrade it".to_owned(),
+        Err(WriteError::Unknown) => "no reply in time".to_owned(),
+        Err(WriteError::Stopped) => "it does not run the group".to_owned(),
+        Err(error) => error.to_string(),
+    }
+}
+
+pub(super) const OWN_TYPES: &str = "a node handles only the types of its application";
+
+/// A command or a query.
+pub(super) struct Input(Box<dyn CloneAny>);
+
+trait CloneAny: Any + Send {
+    fn clone_box(&self) -> Box<dyn CloneAny>;
+}
+
+impl<T: Any + Clone + Send> CloneAny for T {
+    fn clone_box(&self) -> Box<dyn CloneAny> {
+        Box::new(self.clone())
+    }
+}
+
+impl Clone for Input {
+    fn clone(&self) -> Input {
+        Input((*self.0).clone_box())
+    }
+}
+
+impl Input {
+    pub(super) fn new<T: Any + Clone + Send>(value: T) -> Input {
+        Input(Box::new(value))
+    }
+
+    pub(super) fn take<T: Any>(self) -> T {
+        Output(self.0).take()
+    }
+}
+
+/// The output of a command, or the answer to a query.
+pub(super) struct Output(Box<dyn Any + Send>);
+
+impl Output {
+    pub(super) fn new<T: Any + Send>(value: T) -> Output {
+        Output(Box::new(value))
+    }
+
+    pub(super) fn take<T: Any>(self) -> T {
+        *self.0.downcast().expect(OWN_TYPES)
     }
 }

@@ -14,17 +14,14 @@ use std::{
     time::Duration,
 };
 
-use serde::{Deserialize, Serialize};
-
+pub(super) use self::parts::PartSize;
 use self::{parts::Pace, peers::Peers};
-pub(super) use self::{parts::PartSize, peers::unreachable};
 use super::{
-    MAP_GROUP,
     backup::Copies,
-    moves::{Arrivals, Trials, report_snapshot_error},
+    moves::{Arrivals, Trials},
     recovery::Absences,
-    requests::{Reply, Request},
-    state::{Application, Export, GroupCommand, Input, MapMachine, Owner, Replica, ShardMap},
+    requests::{Input, Outcome, Owner, Reply, Request, Target, unreachable, write_error},
+    state::{Application, Export, GroupCommand, MapMachine, Replica, ShardMap},
 };
 use crate::{
     Consistency,
@@ -45,24 +42,6 @@ pub(super) const WAIT_MAX: Duration = Duration::from_millis(500);
 /// The limits for the delay before the next attempt, if no node of a group was available.
 pub(super) const RETRY_MIN: Duration = Duration::from_millis(2);
 pub(super) const RETRY_MAX: Duration = Duration::from_millis(200);
-
-/// The receiver of a [`Request`].
-#[derive(Clone, Copy, Serialize, Deserialize)]
-pub(super) struct Target {
-    pub(super) shard: ShardId,
-    pub(super) owner: Owner,
-    /// Whether the request waits until the group has opened the shard. Otherwise, repeated writes would fill
-    /// the log during a move.
-    pub(super) waits: bool,
-}
-
-impl Target {
-    /// The target of a request that concerns no shard.
-    pub(super) const NODE: Target =
-        Target { shard: ShardId(0), owner: Owner { generation: 0, group: MAP_GROUP }, waits: false };
-}
-
-pub(super) type Outcome = Result<Reply, WriteError>;
 
 /// The outcome that another node has sent, or why this node has no reply.
 pub(super) type Replied = Result<Outcome, WriteError>;
@@ -457,7 +436,7 @@ impl Router {
         let written = on_worker(self.runtime(), "export of a shard", move || export.bytes()).await;
         let written = written.ok_or(WriteError::Stopped)?;
         if written.is_err() {
-            timeout(self.runtime(), WAIT_MAX, report_snapshot_error(replica)).await;
+            timeout(self.runtime(), WAIT_MAX, replica.report_snapshot_error()).await;
         }
         let (bytes, checksum) = written.map_err(|reason| WriteError::Rejected { reason })?;
         let size = bytes.len() as u64;
@@ -470,27 +449,4 @@ pub(super) async fn write(replica: &Replica, shard: ShardId, mut write: SessionC
     let application = replica.application;
     adapt_open(replica, &mut write, move |state| application.shards(state).sessions(shard)).await;
     replica.write(GroupCommand::Write(shard, write)).await
-}
-
-/// Converts the error of a read, so that all requests can share one error type.
-pub(super) fn write_error(error: ReadError) -> WriteError {
-    match error {
-        ReadError::NotLeader { leader } => WriteError::NotLeader { leader },
-        ReadError::Overloaded => WriteError::Overloaded,
-        ReadError::Stopped => WriteError::Stopped,
-        ReadError::Unreachable { reason } => WriteError::Unreachable { reason },
-        _ => WriteError::Unknown,
-    }
-}
-
-/// Converts the error of a request back for the caller of a read.
-pub(super) fn read_error(error: WriteError) -> ReadError {
-    match error {
-        WriteError::NotLeader { leader } => ReadError::NotLeader { leader },
-        WriteError::Overloaded => ReadError::Overloaded,
-        WriteError::Stopped => ReadError::Stopped,
-        WriteError::Unknown => ReadError::TimedOut,
-        WriteError::Unreachable { reason } => ReadError::Unreachable { reason },
-        other => ReadError::Rejected { reason: other.to_string() },
-    }
 }

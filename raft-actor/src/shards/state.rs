@@ -9,8 +9,8 @@ mod shard;
 
 pub use self::map::{DataGroup, GroupState, MapChange, MapError, Placement, ShardMap};
 pub(super) use self::{
-    application::{Application, EncodedWrite, Input, Output, application},
-    data_group::{Export, GroupCommand, Owner, Shards, Stage, Step, write_prefix},
+    application::{Application, EncodedWrite, allowed_version, application},
+    data_group::{Export, GroupCommand, Shards, Stage, Step, write_prefix},
     map::{FEW_GROUPS_MAX, GROUPS_MAX, MapCommand, MapMachine, needs_join_many},
     replica::Replica,
     shard::{Shard, index_in},

@@ -6,15 +6,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use serde::{Deserialize, Serialize};
-
 use super::{
-    requests::{Reply, Request},
-    routing::{Router, Target},
-    state::Application,
+    requests::{Release, Reply, Request, Target},
+    routing::Router,
+    state::allowed_version,
 };
 use crate::{
-    config::Config,
     error::WriteError,
     runtime::{sleep, timeout},
     types::NodeId,
@@ -26,19 +23,6 @@ const ASK_EVERY: Duration = Duration::from_millis(250);
 /// After a start, writes of a new version wait for this many rounds. The first ones can miss nodes that are
 /// starting, too.
 const FIRST_ROUNDS: u32 = 3;
-
-/// What a node reports about its program.
-#[derive(Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct Release {
-    /// Equal on nodes that run copies of one executable.
-    pub(super) build: u64,
-    /// The newest version that the node can apply.
-    pub(crate) version: u32,
-    /// The same, limited by `version_max`.
-    pub(super) allowed: u32,
-    /// The version of the cluster, as far as the node knows.
-    pub(super) decided: u32,
-}
 
 /// The result of asking a node for its [`Release`].
 #[derive(Clone, Copy)]
@@ -53,12 +37,6 @@ impl Probe {
     pub(super) fn is_silent(self) -> bool {
         matches!(self, Probe::Silent)
     }
-}
-
-/// Returns the newest version that a node can apply, limited by `version_max`.
-pub(super) fn allowed_version(application: &dyn Application, config: &Config) -> u32 {
-    let version: u32 = application.version();
-    if config.version_max == 0 { version } else { version.min(config.version_max) }
 }
 
 impl Router {

@@ -3,7 +3,6 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use crate::{
     error::WriteError,
@@ -11,41 +10,16 @@ use crate::{
     runtime::on_worker,
     shards::{
         checksum,
-        requests::Reply,
-        routing::{Outcome, Router, Target, write_error},
+        requests::{BackupRequest, CopyInfo, Outcome, Reply, Target, write_error},
+        routing::Router,
         state::{Export, GroupCommand, Replica, Step, index_in},
     },
     state_machine::guarded,
-    types::{GroupId, ShardId, Time},
+    types::{ShardId, Time},
 };
 
 /// A node drops a copy that its backup has not used for this many times `request_timeout`.
 const UNUSED_MAX: u32 = 4;
-
-/// A request to a member of a data group.
-#[derive(Clone, Serialize, Deserialize)]
-pub(crate) enum BackupRequest {
-    /// Holds a copy of the shard, instead of the previous copy for this backup.
-    Take { backup: u64, consistency: Consistency },
-    /// Returns a part of that copy. The last part releases the copy.
-    Part { backup: u64, offset: u64, bytes_max: u64 },
-    /// Stores a part of a shard from a backup.
-    Install { is_first: bool, part: Bytes },
-    /// Starts serving that shard. `version` was in force when it was saved.
-    Open { checksum: u32, version: u32 },
-}
-
-/// Describes a copy of a shard. Newer copies compare as greater.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct CopyInfo {
-    pub(crate) generation: u64,
-    /// The next group of a frozen shard.
-    pub(crate) frozen_for: Option<GroupId>,
-    /// The index of a shard that is not frozen.
-    pub(crate) index: u64,
-    /// The version of the application that is in force.
-    pub(crate) version: u32,
-}
 
 /// The copy that this node holds for each backup.
 pub(crate) type Copies = BTreeMap<u64, Held>;

@@ -20,8 +20,8 @@ use crate::{
     node::AnyNode,
     runtime::{Affinity, sleep, timeout},
     shards::{
-        requests::{Reply, Request},
-        routing::{Outcome, RETRY_MAX, Router, Target, unreachable},
+        requests::{Outcome, Reply, Request, Target, unreachable},
+        routing::{RETRY_MAX, Router},
     },
     types::{GroupId, NodeId, Time},
 };

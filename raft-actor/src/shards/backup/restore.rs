@@ -14,10 +14,6 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{
-    copies::{BackupRequest, CopyInfo},
-    problem,
-};
 use crate::{
     backup::{BackupReader, SavedShard},
     config::Config,
@@ -29,12 +25,16 @@ use crate::{
         Sharded,
         node::ShardedNode,
         recovery::Absence,
-        requests::{Reply, Request},
-        routing::{Outcome, Router, Target, unreachable, write_error},
-        state::{
-            Application, MapChange, MapCommand, MapError, MapMachine, Owner, Placement, SHARDS_MAX, ShardMap,
+        requests::{
+            BackupRequest, CopyInfo, Outcome, Owner, Reply, Request, Target, problem, unreachable,
+            write_error,
         },
-        versions::{Probe, allowed_version},
+        routing::Router,
+        state::{
+            Application, MapChange, MapCommand, MapError, MapMachine, Placement, SHARDS_MAX, ShardMap,
+            allowed_version,
+        },
+        versions::Probe,
     },
     state_machine::guarded,
     types::{GroupId, NodeId, Role, ShardId, Time},

@@ -8,15 +8,14 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::{Bytes, BytesMut};
 use tokio::sync::OnceCell;
 
-use super::unreadable::report_snapshot_error;
 use crate::{
     compat::shards::{exporters_for_legacy, legacy_node},
     error::WriteError,
     membership::Membership,
     runtime::{BoxFuture, on_worker, timeout},
     shards::{
-        requests::{Reply, Request},
-        routing::{Outcome, PartSize, Router, Target, WAIT_MAX},
+        requests::{Outcome, Reply, Request, Target},
+        routing::{PartSize, Router, WAIT_MAX},
         state::{GroupCommand, Replica, Step},
         versions::Probe,
     },
@@ -200,7 +199,7 @@ impl Router {
         if let Some(export) = trial.await.ok_or(WriteError::Stopped)? {
             let written = on_worker(self.runtime(), "export of a shard", move || export?.bytes().map(drop));
             if let Err(reason) = written.await.ok_or(WriteError::Stopped)? {
-                timeout(self.runtime(), WAIT_MAX, report_snapshot_error(replica)).await;
+                timeout(self.runtime(), WAIT_MAX, replica.report_snapshot_error()).await;
                 return Ok(Reply::Step(Err(format!("node {}: {reason}", self.groups.id()))));
             }
         }

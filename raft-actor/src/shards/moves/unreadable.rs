@@ -22,7 +22,7 @@ pub(crate) async fn watch(router: Arc<Router>, replica: Replica, impairment: Imp
             impairment.wait_for(Option::is_some).await;
             replica.watch_impairment(impairment.clone());
             while impairment.get().is_some() {
-                timeout(router.runtime(), WAIT_MAX, report_snapshot_error(&replica)).await;
+                timeout(router.runtime(), WAIT_MAX, replica.report_snapshot_error()).await;
                 let pause = sleep(router.runtime(), router.config.election_timeout_max);
                 until(impairment.wait_for(Option::is_none), pause).await;
             }
@@ -32,11 +32,4 @@ pub(crate) async fn watch(router: Arc<Router>, replica: Replica, impairment: Imp
         }
     };
     let _: Option<()> = until(replica.stopped(), follow).await;
-}
-
-/// Takes a snapshot that is expected to fail, which puts the reason into the status.
-pub(crate) async fn report_snapshot_error(replica: &Replica) {
-    if replica.status().await.snapshot_error.is_none() {
-        let _ = replica.snapshot().await;
-    }
 }

@@ -16,12 +16,12 @@ use crate::{
     sessions::{SessionCommand, built_in::BuiltIn},
     shards::{
         Sharded,
-        requests::{Reply, Request},
-        routing::{Outcome, RETRY_MAX, Router, read_error, write_error},
+        requests::{Input, Outcome, Reply, Request, read_error},
+        routing::{RETRY_MAX, Router},
         shard_of_query,
-        state::{Application, GroupCommand, Input, Replica},
+        state::{Application, GroupCommand},
     },
-    state_machine::{FeedView, Page, StateMachineError},
+    state_machine::{FeedView, StateMachineError},
     types::{LogIndex, ShardId, Term},
 };
 
@@ -195,30 +195,6 @@ impl Router {
             }
             sleep(self.runtime(), RETRY_MAX).await;
         }
-    }
-}
-
-/// A request stops waiting when its shard leaves, and gets a redirect.
-impl Replica {
-    pub(crate) async fn index(&self, shard: ShardId, known: Option<LogIndex>) -> Outcome {
-        let application = self.application;
-        let index = move |state: &dyn Any| application.shards(state).changes(shard).map(|(index, _)| index);
-        let is_ready = move |state: &dyn Any| !index(state).is_ok_and(|index| Some(index) <= known);
-        let look = move |state: &dyn Any| index(state).map_or_else(|reply| reply, Reply::Index);
-        self.long_poll(known.is_some(), is_ready, look).await.map_err(write_error)
-    }
-
-    pub(crate) async fn page(&self, shard: ShardId, after: Option<u64>, waits: bool) -> Outcome {
-        let application = self.application;
-        let is_ready = move |state: &dyn Any| match application.shards(state).changes(shard) {
-            Ok((_, Some(feed))) => Some(feed.last) > after,
-            _ => true,
-        };
-        let look = move |state: &dyn Any| match application.shards(state).changes(shard) {
-            Ok((_, feed)) => Reply::Feed(Page::of(feed, after, waits)),
-            Err(reply) => reply,
-        };
-        self.long_poll(waits, is_ready, look).await.map_err(write_error)
     }
 }
 

@@ -20,10 +20,9 @@ use crate::{
     },
     shards::{
         Sharded,
-        requests::{Reply, Request},
+        requests::{Output, Reply, Request},
         routing::Router,
         shard_of, shard_of_command,
-        state::Output,
     },
     state_machine::{StateMachineError, explain_encoding},
     types::ShardId,

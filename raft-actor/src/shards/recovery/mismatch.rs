@@ -10,9 +10,10 @@ use std::collections::BTreeMap;
 use crate::{
     node::counter_floor,
     shards::{
-        moves::{Error, Migrations, ShardCopy, export},
-        routing::Target,
-        state::{MapChange, MapCommand, Owner, Placement, ShardMap, Stage, Step},
+        Error,
+        moves::{Migrations, ShardCopy, export},
+        requests::{Owner, Target},
+        state::{MapChange, MapCommand, Placement, ShardMap, Stage, Step},
     },
     types::{GroupId, LogIndex, ShardId},
 };

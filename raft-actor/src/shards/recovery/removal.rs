@@ -15,23 +15,15 @@ use crate::{
     error::WriteError,
     runtime::{Backoff, sleep, timeout},
     shards::{
-        moves::{RETRY_MAX, RETRY_MIN},
-        requests::{Reply, Request},
-        routing::{Outcome, Router, Target, unreachable, write_error},
-        state::{GroupState, MapError, Owner, Placement, Replica, ShardMap, Stage},
+        RETRY_MAX, RETRY_MIN,
+        requests::{Owner, Reply, Request, Target, write_error},
+        routing::Router,
+        state::{GroupState, MapError, Placement, ShardMap, Stage},
     },
     types::{GroupId, ShardId},
 };
 
 const PROBES_MAX: usize = 128;
-
-impl Replica {
-    /// Carries out a [`Request::Stages`].
-    pub(crate) async fn list_stages(&self) -> Outcome {
-        let stages = self.read(|shards| shards.stages()).await.map_err(write_error)?;
-        Ok(Reply::Stages(postcard::to_allocvec(&stages).map_err(unreachable)?.into()))
-    }
-}
 
 impl Router {
     /// Fails if `group` may have a copy of a shard that the map expects elsewhere, but that is not there.

@@ -13,8 +13,8 @@ use crate::{
     node::AnyNode,
     runtime::{sleep, timeout},
     shards::{
-        requests::{Reply, Request},
-        routing::{Router, Target},
+        requests::{Reply, Request, Target},
+        routing::Router,
     },
     types::{NodeId, Time},
 };

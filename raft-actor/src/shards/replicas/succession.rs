@@ -9,9 +9,9 @@ use std::{
 use crate::{
     runtime::{sleep, timeout},
     shards::{
-        requests::{NOT_LEADER, Reply, Request},
-        routing::{Router, Target},
-        state::{Owner, Replica, ShardMap},
+        requests::{NOT_LEADER, Owner, Reply, Request, Target},
+        routing::Router,
+        state::{Replica, ShardMap},
     },
     status::Status,
     types::{GroupId, NodeId, Role, Time},

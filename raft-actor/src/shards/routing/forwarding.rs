@@ -5,7 +5,7 @@ use std::{convert::Infallible, pin::pin, sync::Arc};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use super::{Outcome, Replied, Router, Target, peers::REPLY_BYTES_MAX};
+use super::{Replied, Router, peers::REPLY_BYTES_MAX};
 use crate::{
     compat::shards::check_legacy_write,
     error::{SessionError, WriteError, wording::cannot_decode},
@@ -16,8 +16,8 @@ use crate::{
     shards::{
         MAP_GROUP,
         concurrent::try_for_each,
-        requests::{Reply, Request},
-        state::{EncodedWrite, Input, Replica},
+        requests::{Input, Outcome, Reply, Request, Target},
+        state::{EncodedWrite, Replica},
     },
     state_machine::{Allowance, Encoding, StateMachineError, reason_of},
     types::{GroupId, NodeId},

@@ -18,7 +18,7 @@ use crate::{
     membership::Membership,
     message::{Envelope, Message, ShardMessage},
     runtime::{Permit, Permits, Shares, sleep, timeout, until},
-    shards::{MAP_GROUP, state::ShardMap},
+    shards::{MAP_GROUP, requests::unreachable, state::ShardMap},
     state_machine::Allowance,
     transport::PeerLink,
     types::{GroupId, NodeId, SenderIdentity, Time},
@@ -259,10 +259,6 @@ impl Peers {
         // Only our own code runs under this lock, so the state is valid even if the lock is poisoned.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-pub(crate) fn unreachable(reason: impl ToString) -> WriteError {
-    WriteError::Unreachable { reason: reason.to_string() }
 }
 
 /// Forgets a request when its task stops waiting.

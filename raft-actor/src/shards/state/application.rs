@@ -12,64 +12,20 @@ use super::{
     shard::Shard,
 };
 use crate::{
+    config::Config,
     error::{StartError, WriteError},
     node::{ImpairmentWatch, Node, NodeBuilder, Untyped, downcast},
     runtime::BoxFuture,
     sessions::{SessionCommand, Sessions},
     shards::{
         Sharded,
-        requests::{Reply, Request},
-        routing::{Outcome, Target},
+        requests::{Input, OWN_TYPES, Outcome, Output, Reply, Request, Target},
     },
     state_machine::{
         BatchStateMachine, Encoding, StateMachineError, build_of, check_decodable, encode, encode_or_explain,
     },
     types::{LogId, LogIndex, NodeId, ShardId, Term},
 };
-
-const OWN_TYPES: &str = "a node handles only the types of its application";
-
-/// A command or a query.
-pub(crate) struct Input(Box<dyn CloneAny>);
-
-trait CloneAny: Any + Send {
-    fn clone_box(&self) -> Box<dyn CloneAny>;
-}
-
-impl<T: Any + Clone + Send> CloneAny for T {
-    fn clone_box(&self) -> Box<dyn CloneAny> {
-        Box::new(self.clone())
-    }
-}
-
-impl Clone for Input {
-    fn clone(&self) -> Input {
-        Input((*self.0).clone_box())
-    }
-}
-
-impl Input {
-    pub(crate) fn new<T: Any + Clone + Send>(value: T) -> Input {
-        Input(Box::new(value))
-    }
-
-    pub(crate) fn take<T: Any>(self) -> T {
-        Output(self.0).take()
-    }
-}
-
-/// The output of a command, or the answer to a query.
-pub(crate) struct Output(Box<dyn Any + Send>);
-
-impl Output {
-    pub(crate) fn new<T: Any + Send>(value: T) -> Output {
-        Output(Box::new(value))
-    }
-
-    pub(crate) fn take<T: Any>(self) -> T {
-        *self.0.downcast().expect(OWN_TYPES)
-    }
-}
 
 pub(crate) struct EncodedWrite {
     /// The write in the encoding of the log.
@@ -124,6 +80,12 @@ pub(crate) trait Application: Send + Sync {
     fn decode_request(&self, bytes: &[u8]) -> Result<(Target, Request), StateMachineError>;
     fn encode_reply(&self, encoding: Encoding, reply: Replied) -> Result<Bytes, StateMachineError>;
     fn decode_reply(&self, bytes: &[u8]) -> Result<Replied, StateMachineError>;
+}
+
+/// Returns the newest version that a node can apply, limited by `version_max`.
+pub(crate) fn allowed_version(application: &dyn Application, config: &Config) -> u32 {
+    let version: u32 = application.version();
+    if config.version_max == 0 { version } else { version.min(config.version_max) }
 }
 
 pub(crate) fn application<S: Sharded>() -> &'static dyn Application {

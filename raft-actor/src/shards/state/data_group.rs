@@ -9,15 +9,15 @@ use std::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    application::{Input, Output},
-    shard::{Applied, Shard, to_bytes},
-};
+use super::shard::{Applied, Shard, to_bytes};
 use crate::{
     entry::SnapshotView,
     node::{Impairment, ImpairmentWatch},
     sessions::{SessionCommand, SessionOutput, SessionTable, Sessions},
-    shards::{Sharded, backup::CopyInfo, checksum, requests::Reply},
+    shards::{
+        Sharded, checksum,
+        requests::{CopyInfo, Input, Output, Owner, Reply},
+    },
     state_machine::{
         Allowance, Batch, BatchStateMachine, Digest, Encoding, FeedView, Position, Records,
         StateMachineError, discard, encode, guarded, outbox_of, outside_command,
@@ -77,13 +77,6 @@ pub(crate) enum Stage {
     Serving,
     Frozen { to: GroupId },
     Deleted { to: GroupId },
-}
-
-/// The group that serves one generation of a shard. Later generations compare as greater.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Owner {
-    pub(crate) generation: u64,
-    pub(crate) group: GroupId,
 }
 
 /// A command in the log of a data group.

@@ -7,11 +7,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::data_group::Owner;
 use crate::{
     entry::SnapshotView,
     error::WriteError,
-    shards::MAP_GROUP,
+    shards::{MAP_GROUP, requests::Owner},
     state_machine::{Digest, Position, StateMachine, StateMachineError},
     status::ShardLayout,
     types::{GroupId, LogIndex, NodeId, ShardId},
@@ -452,7 +451,7 @@ impl Placement {
         Placement { awaits_backup: true, ..Placement::new(group, generation) }
     }
 
-    pub(crate) fn owner(&self) -> Owner {
+    pub(in crate::shards) fn owner(&self) -> Owner {
         Owner { generation: self.generation, group: self.group }
     }
 

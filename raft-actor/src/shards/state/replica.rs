@@ -1,17 +1,18 @@
 //! The handle to this node's replica of a data group.
 
-use std::ops::Deref;
+use std::{any::Any, ops::Deref};
 
 use super::{
-    application::{Application, Input},
+    application::Application,
     data_group::{AnyShards, GroupCommand},
 };
 use crate::{
     error::ReadError,
     node::{Consistency, Node, Untyped},
     sessions::SessionCommand,
-    shards::routing::Outcome,
-    types::Term,
+    shards::requests::{Input, Outcome, Reply, unreachable, write_error},
+    state_machine::Page,
+    types::{LogIndex, ShardId, Term},
 };
 
 /// Replaces the methods of [`Node`] that need the type of the state machine.
@@ -61,5 +62,40 @@ impl Replica {
     ) -> Option<R> {
         let application = self.application;
         self.node.inspect(move |state| look(application.shards_mut(state))).await
+    }
+
+    /// This and [`Replica::page`] stop waiting when the shard leaves, and return a redirect.
+    pub(crate) async fn index(&self, shard: ShardId, known: Option<LogIndex>) -> Outcome {
+        let application = self.application;
+        let index = move |state: &dyn Any| application.shards(state).changes(shard).map(|(index, _)| index);
+        let is_ready = move |state: &dyn Any| !index(state).is_ok_and(|index| Some(index) <= known);
+        let look = move |state: &dyn Any| index(state).map_or_else(|reply| reply, Reply::Index);
+        self.long_poll(known.is_some(), is_ready, look).await.map_err(write_error)
+    }
+
+    pub(crate) async fn page(&self, shard: ShardId, after: Option<u64>, waits: bool) -> Outcome {
+        let application = self.application;
+        let is_ready = move |state: &dyn Any| match application.shards(state).changes(shard) {
+            Ok((_, Some(feed))) => Some(feed.last) > after,
+            _ => true,
+        };
+        let look = move |state: &dyn Any| match application.shards(state).changes(shard) {
+            Ok((_, feed)) => Reply::Feed(Page::of(feed, after, waits)),
+            Err(reply) => reply,
+        };
+        self.long_poll(waits, is_ready, look).await.map_err(write_error)
+    }
+
+    /// Carries out a `Request::Stages`.
+    pub(crate) async fn list_stages(&self) -> Outcome {
+        let stages = self.read(|shards| shards.stages()).await.map_err(write_error)?;
+        Ok(Reply::Stages(postcard::to_allocvec(&stages).map_err(unreachable)?.into()))
+    }
+
+    /// Takes a snapshot that is expected to fail, which puts the reason into the status.
+    pub(crate) async fn report_snapshot_error(&self) {
+        if self.status().await.snapshot_error.is_none() {
+            let _ = self.snapshot().await;
+        }
     }
 }
