@@ -19,12 +19,17 @@ use bytes::Bytes;
 use self::hold::Hold;
 pub(super) use self::{
     copies::Copies,
-    restore::{first_map, restore_cluster},
+    hold::hold_deliveries,
+    restore::{
+        RETRY_AFTER, awaiting, first_map, found, install, open, read_placement, remove_mark, restore_cluster,
+        restored,
+    },
 };
 use super::{
     requests::{BackupRequest, CopyInfo, Outcome, Owner, Reply, Request, Target, problem},
-    routing::{RETRY_MAX, RETRY_MIN, Router},
+    routing::{RETRY_MAX, RETRY_MIN, Router, download},
     state::Placement,
+    versions::probe,
 };
 use crate::{
     backup::{Header, SavedShard, ShardWriter},
@@ -67,7 +72,7 @@ impl ShardedBackup {
         cluster_id: ClusterId,
         consistency: Consistency,
     ) -> Result<ShardedBackup, ReadError> {
-        let (header, shards): (Header, u32) = source.header(cluster_id).await?;
+        let (header, shards): (Header, u32) = header(&source, cluster_id).await?;
         let writer: ShardWriter = ShardWriter::new(&header, shards)
             .map_err(|error| ReadError::Rejected { reason: error.to_string() })?;
         let progress: Progress = Progress {
@@ -106,7 +111,7 @@ impl ShardedBackup {
                 continue;
             }
             let shard: ShardId = ShardId(self.unread.start);
-            writer.add(self.source.save(shard, &mut self.progress).await.map_err(|reason| {
+            writer.add(save(&self.source, shard, &mut self.progress).await.map_err(|reason| {
                 ReadError::Unreachable { reason: format!("cannot save shard {shard}: {reason}") }
             })?);
             self.unread.start += 1;
@@ -128,45 +133,6 @@ impl ShardedBackup {
 impl fmt::Debug for ShardedBackup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "ShardedBackup({} of {} shards)", self.unread.start, self.unread.end)
-    }
-}
-
-/// The futures are boxed, because their callers would otherwise compile them again.
-impl Router {
-    /// Returns the header of a new backup, and the number of shards.
-    fn header(&self, cluster_id: ClusterId) -> BoxFuture<'_, Result<(Header, u32), ReadError>> {
-        Box::pin(async move {
-            let shards: u32 = self.known_map().await.map_err(without_map)?.shard_count();
-            // The position of group 0 becomes the starting point of the restored cluster.
-            let of_map = self.map_node.backup(Consistency::Local).await;
-            let of_map = of_map.map_err(|error| ReadError::Unreachable { reason: error.to_string() })?;
-            Ok((Header { cluster_id, node_id: of_map.node_id, snapshot: of_map.snapshot }, shards))
-        })
-    }
-
-    fn save<'a>(
-        &'a self,
-        shard: ShardId,
-        progress: &'a mut Progress,
-    ) -> BoxFuture<'a, Result<SavedShard, String>> {
-        Box::pin(async move {
-            let runtime = self.runtime();
-            let deadline: Time =
-                runtime.now().after(self.config.request_timeout.saturating_mul(TIMEOUTS_MAX));
-            let mut backoff: Backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
-            loop {
-                let placement: Placement = self.map.get().placement(shard)?;
-                if placement.awaits_backup {
-                    return Err("it awaits its own data from a backup; finish that first".to_owned());
-                }
-                let owner: Owner = Owner { generation: placement.generation, group: placement.group };
-                match (Search { router: self, shard, progress }).copy(owner).await {
-                    Err(_) if runtime.now() < deadline && !self.map_node.has_stopped() => {}
-                    result => return result,
-                }
-                sleep(runtime, backoff.next(runtime.random())).await;
-            }
-        })
     }
 }
 
@@ -245,7 +211,7 @@ impl Search<'_> {
                     Ok(Reply::Redirect(_)) => Ok(Found::NotOpened),
                     // This member may have the newest state.
                     Err(error @ (WriteError::Unknown | WriteError::Overloaded))
-                        if self.is_stale() && !self.router.probe(node).await.is_silent() =>
+                        if self.is_stale() && !probe(self.router, node).await.is_silent() =>
                     {
                         return Err(format!("node {node}: {}", problem(Err(error))));
                     }
@@ -287,12 +253,12 @@ impl Search<'_> {
         loop {
             match self.send(node, owner, part(0, 0)).await {
                 Ok(Reply::Part { .. }) => break,
-                Err(WriteError::Unknown) if !self.router.probe(node).await.is_silent() => {}
+                Err(WriteError::Unknown) if !probe(self.router, node).await.is_silent() => {}
                 other => return Err(format!("node {node}: {}", problem(other))),
             }
         }
         let request = |offset: u64, bytes_max: u64| Request::Backup(part(offset, bytes_max));
-        Ok(self.router.download(node, self.target(owner), request).await?.bytes)
+        Ok(download(self.router, node, self.target(owner), request).await?.bytes)
     }
 
     async fn send(&self, node: NodeId, owner: Owner, request: BackupRequest) -> Outcome {
@@ -302,4 +268,40 @@ impl Search<'_> {
     fn target(&self, owner: Owner) -> Target {
         Target { shard: self.shard, owner, waits: false }
     }
+}
+
+/// Returns the header of a new backup, and the number of shards. This future and the next are boxed,
+/// because their callers would otherwise compile them again.
+fn header(router: &Router, cluster_id: ClusterId) -> BoxFuture<'_, Result<(Header, u32), ReadError>> {
+    Box::pin(async move {
+        let shards: u32 = router.known_map().await.map_err(without_map)?.shard_count();
+        // The position of group 0 becomes the starting point of the restored cluster.
+        let of_map = router.map_node.backup(Consistency::Local).await;
+        let of_map = of_map.map_err(|error| ReadError::Unreachable { reason: error.to_string() })?;
+        Ok((Header { cluster_id, node_id: of_map.node_id, snapshot: of_map.snapshot }, shards))
+    })
+}
+
+fn save<'a>(
+    router: &'a Router,
+    shard: ShardId,
+    progress: &'a mut Progress,
+) -> BoxFuture<'a, Result<SavedShard, String>> {
+    Box::pin(async move {
+        let runtime = router.runtime();
+        let deadline: Time = runtime.now().after(router.config.request_timeout.saturating_mul(TIMEOUTS_MAX));
+        let mut backoff: Backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
+        loop {
+            let placement: Placement = router.map.get().placement(shard)?;
+            if placement.awaits_backup {
+                return Err("it awaits its own data from a backup; finish that first".to_owned());
+            }
+            let owner: Owner = Owner { generation: placement.generation, group: placement.group };
+            match (Search { router, shard, progress }).copy(owner).await {
+                Err(_) if runtime.now() < deadline && !router.map_node.has_stopped() => {}
+                result => return result,
+            }
+            sleep(runtime, backoff.next(runtime.random())).await;
+        }
+    })
 }

@@ -10,7 +10,12 @@ use std::{
 
 use tokio::sync::mpsc;
 
-use super::{backup::ShardedBackup, routing::Router, state::ShardMap};
+use super::{
+    backup::{ShardedBackup, found, restored},
+    replicas::prepare_stop,
+    routing::Router,
+    state::ShardMap,
+};
 use crate::{
     error::ReadError,
     groups::Groups,
@@ -73,7 +78,7 @@ impl Extension for ShardExtension {
     fn prepare_shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             if let Some(router) = self.source.upgrade() {
-                router.prepare_stop().await;
+                prepare_stop(&router).await;
             }
         })
     }
@@ -142,14 +147,14 @@ impl Groups {
         members: Option<Membership>,
         backup: Option<PathBuf>,
     ) -> BoxFuture<'_, Result<bool, String>> {
-        Box::pin(async move { self.router().ok_or("it has stopped")?.found(members, backup).await })
+        Box::pin(async move { found(&*self.router().ok_or("ithasstopped")?, members, backup).await })
     }
 
     #[doc(hidden)]
     pub fn shards_restored(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if let Some(router) = self.router() {
-                router.restored().await;
+                restored(&router).await;
             }
         })
     }

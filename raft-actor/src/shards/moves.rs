@@ -13,12 +13,13 @@ use std::{
 use self::transfer::Transfer;
 pub(super) use self::{
     stuck_moves::Arrivals,
-    transfer::{ShardCopy, Trials, export},
+    transfer::{Trials, check, freeze, serve_export},
 };
 use super::{
     Error, RETRY_MAX, RETRY_MIN,
+    recovery::{check_removal, frozen_for},
     requests::{Reply, Request, Target},
-    routing::{Router, WAIT_MAX},
+    routing::{PartSize, Router, ShardCopy, WAIT_MAX},
     state::{
         GroupCommand, GroupState, MapCommand, MapError, MapMachine, Placement, Replica, ShardMap, Stage, Step,
     },
@@ -174,7 +175,7 @@ impl Migrations {
             }
             let mut moved: MapCommand = MapCommand::Moved { shard, generation };
             if placement.awaits_backup {
-                match self.router.frozen_for(source).await {
+                match frozen_for(&self.router, source).await {
                     Ok(frozen_for) => {
                         let frozen_for = frozen_for.unwrap_or(group);
                         moved = MapCommand::Diverted { shard, generation, group, frozen_for };
@@ -198,7 +199,7 @@ impl Migrations {
             it.group == of.group && (it.moving_to.is_none() || it.moving_to == of.moving_to && other > shard)
         };
         if is_leaving && !map.placements().any(follows) {
-            self.router.check_removal(of.group).await?;
+            check_removal(&self.router, of.group).await?;
         }
         Ok(())
     }
@@ -229,7 +230,7 @@ impl Migrations {
     async fn copy(&self, transfer: Transfer<'_>, source: Target) -> Result<(), Error> {
         let (shard, generation) = (source.shard, source.owner.generation + 1);
         let ShardCopy { bytes, checksum } = transfer.fetch().await?;
-        for (number, part) in self.router.part_size().split(bytes.clone()).enumerate() {
+        for (number, part) in PartSize::new(&self.router).split(bytes.clone()).enumerate() {
             let install = Step::Install { is_first: number == 0, part };
             self.step(shard, generation, install).await?;
             self.router.note_progress(self.replica.group());

@@ -12,6 +12,7 @@ use super::{
     backup::{ShardedBackup, first_map, restore_cluster},
     concurrent,
     extension::ShardExtension,
+    recovery::{check_removal, give_up_group, install_shard, open_shard},
     replicas::{
         allow_repairs, follow_map, lacks_data_groups, lead_successions, repair, report_members, run_replicas,
         with_storage,
@@ -23,7 +24,7 @@ use super::{
         Application, FEW_GROUPS_MAX, GROUPS_MAX, MapChange, MapCommand, MapError, MapMachine, SHARDS_MAX,
         Shard, ShardMap, Shards, application, balance, needs_join_many, write_prefix,
     },
-    versions::{Probe, follow_versions},
+    versions::{Probe, follow_versions, probe},
 };
 use crate::{
     client::WriteAnswer,
@@ -158,7 +159,7 @@ impl<S: Sharded> ShardedNode<S> {
                 other => return Err(other.err().unwrap_or(WriteError::Unknown)),
             }
         }
-        match self.0.send(shard, Request::Write(write.map(Input::new))).await? {
+        match send(&self.0, shard, Request::Write(write.map(Input::new))).await? {
             Reply::Output(output) => Ok(output.map(Output::take)),
             _ => Err(WriteError::Unknown),
         }
@@ -177,7 +178,10 @@ impl<S: Sharded> ShardedNode<S> {
     ) -> Result<S::Answer, ReadError> {
         let shards = self.shard_count().await?;
         check_shard(shard, shard_of_query::<S>(&query, shards).unwrap_or(shard)).map_err(read_error)?;
-        match self.0.send(shard, Request::Query(consistency, Input::new(query))).await.map_err(read_error)? {
+        match send(&self.0, shard, Request::Query(consistency, Input::new(query)))
+            .await
+            .map_err(read_error)?
+        {
             Reply::Answer(answer) => Ok(answer.take()),
             _ => Err(ReadError::TimedOut),
         }
@@ -217,7 +221,7 @@ impl<S: Sharded> ShardedNode<S> {
     /// Returns the shards whose groups this node leads. This is public only for `raft-net-http`.
     #[doc(hidden)]
     pub fn led_shards(&self) -> Vec<ShardId> {
-        self.0.led_shards()
+        led_shards(&self.0)
     }
 
     /// Returns the shard map, including every change that succeeded before this call.
@@ -256,68 +260,41 @@ impl<S: Sharded> ShardedNode<S> {
     ///
     /// See [`MapError`].
     pub async fn change(&self, change: MapChange) -> Result<(), MapError> {
-        self.0.change(change).await
+        change_map(&self.0, change).await
     }
 }
 
-/// The futures are boxed, because an application would otherwise compile them again.
-impl Router {
-    pub(super) fn shard_count(&self) -> BoxFuture<'_, Result<u32, WriteError>> {
-        Box::pin(async move { Ok(self.known_map().await?.shard_count()) })
+/// Recovering a data group that has lost its quorum for good. `raftctl shard recover` uses these methods.
+impl<S: Sharded> ShardedNode<S> {
+    /// Gives up a data group, **and with it all writes since the last backup**. Its shards go to the other
+    /// groups, where they [await their data](super::Placement::awaits_backup). Its members keep their files.
+    /// It is safe to repeat the call.
+    ///
+    /// # Errors
+    ///
+    /// See [`MapError`]. The node refuses if the group has a quorum, or if no other group has one.
+    pub async fn give_up_group(&self, group: GroupId) -> Result<(), MapError> {
+        give_up_group(&self.0, group).await
     }
 
-    fn send(&self, shard: ShardId, request: Request) -> BoxFuture<'_, Outcome> {
-        Box::pin(self.send_to_shard(shard, request))
+    /// Stores the next part of [`SavedShard::data`](crate::backup::SavedShard::data) for a shard that awaits
+    /// a backup, or that is [missing](crate::status::Evidence::missing_shards). Does nothing for others.
+    ///
+    /// # Errors
+    ///
+    /// See [`MapError`]. After an error, begin again with the first part.
+    pub async fn install_shard(&self, shard: ShardId, is_first: bool, part: Bytes) -> Result<(), MapError> {
+        install_shard(&self.0, shard, is_first, part).await
     }
 
-    pub(super) fn read_map(&self) -> BoxFuture<'_, Result<ShardMap, ReadError>> {
-        Box::pin(async move {
-            self.known_map().await.map_err(read_error)?;
-            self.map_node.read(|map| map.0.clone()).await
-        })
-    }
-
-    fn change(&self, mut change: MapChange) -> BoxFuture<'_, Result<(), MapError>> {
-        Box::pin(async move {
-            self.known_map().await?;
-            if let MapChange::Join { members, .. } = &mut change {
-                let nodes = self.map_node.membership().await;
-                if let Some(node) = members.iter().find(|node| !nodes.contains(**node)) {
-                    let reason =
-                        format!("node {node} is not in the cluster; add it to group {MAP_GROUP} first");
-                    return Err(MapError::Refused(reason));
-                }
-                if members.is_empty() {
-                    *members = nodes.voters();
-                }
-            }
-            if let MapChange::Leave { group } = change {
-                self.check_removal(group).await?;
-            }
-            match (self.map_node.write(MapCommand::Change(change.clone())).await?, change) {
-                (Err(reason), MapChange::Join { group, members }) if needs_join_many(&reason) => {
-                    self.join_many(group, members).await
-                }
-                (result, _) => result.map_err(MapError::Refused),
-            }
-        })
-    }
-
-    async fn join_many(&self, group: GroupId, members: BTreeSet<NodeId>) -> Result<(), MapError> {
-        let nodes: Vec<NodeId> = self.map_node.membership().await.nodes().collect();
-        for node in nodes {
-            let reason: String = match self.probe(node).await {
-                Probe::Legacy => {
-                    format!("node {node} supports at most {FEW_GROUPS_MAX} groups; upgrade it first")
-                }
-                Probe::Silent if self.map.get().groups.len() <= FEW_GROUPS_MAX as usize => {
-                    format!("node {node} is down, and may support only {FEW_GROUPS_MAX} groups; start it")
-                }
-                Probe::Silent | Probe::Known(_) => continue,
-            };
-            return Err(MapError::Refused(reason));
-        }
-        self.map_node.write(MapCommand::JoinMany { group, members }).await?.map_err(MapError::Refused)
+    /// Starts serving a shard whose parts are all [installed](ShardedNode::install_shard). The other
+    /// arguments come from its [`SavedShard`](crate::backup::SavedShard). Does nothing if it has its data.
+    ///
+    /// # Errors
+    ///
+    /// See [`MapError`]. The node refuses if a part is missing, or if its build can't read the shard.
+    pub async fn open_shard(&self, shard: ShardId, version: u32, checksum: u32) -> Result<(), MapError> {
+        open_shard(&self.0, shard, version, checksum).await
     }
 }
 
@@ -509,4 +486,58 @@ async fn lead_map(node: Node<MapMachine>, leading: Leading<MapMachine>, shards: 
         }
         leading.sleep(RETRY_AFTER).await;
     }
+}
+
+/// This future and the next are boxed, because an application would otherwise compile them again.
+fn send(router: &Router, shard: ShardId, request: Request) -> BoxFuture<'_, Outcome> {
+    Box::pin(router.send_to_shard(shard, request))
+}
+
+fn change_map(router: &Router, mut change: MapChange) -> BoxFuture<'_, Result<(), MapError>> {
+    Box::pin(async move {
+        router.known_map().await?;
+        if let MapChange::Join { members, .. } = &mut change {
+            let nodes = router.map_node.membership().await;
+            if let Some(node) = members.iter().find(|node| !nodes.contains(**node)) {
+                let reason = format!("node {node} is not in the cluster; add it to group {MAP_GROUP} first");
+                return Err(MapError::Refused(reason));
+            }
+            if members.is_empty() {
+                *members = nodes.voters();
+            }
+        }
+        if let MapChange::Leave { group } = change {
+            check_removal(router, group).await?;
+        }
+        match (router.map_node.write(MapCommand::Change(change.clone())).await?, change) {
+            (Err(reason), MapChange::Join { group, members }) if needs_join_many(&reason) => {
+                join_many(router, group, members).await
+            }
+            (result, _) => result.map_err(MapError::Refused),
+        }
+    })
+}
+
+async fn join_many(router: &Router, group: GroupId, members: BTreeSet<NodeId>) -> Result<(), MapError> {
+    let nodes: Vec<NodeId> = router.map_node.membership().await.nodes().collect();
+    for node in nodes {
+        let reason: String = match probe(router, node).await {
+            Probe::Legacy => {
+                format!("node {node} supports at most {FEW_GROUPS_MAX} groups; upgrade it first")
+            }
+            Probe::Silent if router.map.get().groups.len() <= FEW_GROUPS_MAX as usize => {
+                format!("node {node} is down, and may support only {FEW_GROUPS_MAX} groups; start it")
+            }
+            Probe::Silent | Probe::Known(_) => continue,
+        };
+        return Err(MapError::Refused(reason));
+    }
+    router.map_node.write(MapCommand::JoinMany { group, members }).await?.map_err(MapError::Refused)
+}
+
+fn led_shards(router: &Router) -> Vec<ShardId> {
+    let (map, routes) = (router.map.get(), router.routes());
+    let leader = |group| routes.replicas.get(&group)?.last_known_leader();
+    let led = map.placements().filter(|(_, it)| leader(it.group) == Some(router.groups.id()));
+    led.map(|(shard, _)| shard).collect()
 }

@@ -13,9 +13,10 @@ use std::{
 };
 
 pub(super) use self::{
+    departure::prepare_stop,
     empty_nodes::{allow_repairs, lacks_data_groups},
     repair::repair,
-    succession::lead_successions,
+    succession::{lead_successions, take_over},
 };
 use super::{
     concurrent::try_for_each,

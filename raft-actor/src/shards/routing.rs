@@ -14,14 +14,16 @@ use std::{
     time::Duration,
 };
 
-pub(super) use self::parts::PartSize;
+pub(super) use self::parts::{PartSize, ShardCopy, download, export, part_of};
 use self::{parts::Pace, peers::Peers};
 use super::{
-    backup::Copies,
-    moves::{Arrivals, Trials},
+    backup::{Copies, hold_deliveries},
+    moves::{Arrivals, Trials, check, freeze, serve_export},
     recovery::Absences,
-    requests::{Input, Outcome, Owner, Reply, Request, Target, unreachable, write_error},
-    state::{Application, Export, GroupCommand, MapMachine, Replica, ShardMap},
+    replicas::take_over,
+    requests::{Input, Outcome, Owner, Reply, Request, Target, read_error, unreachable, write_error},
+    state::{Application, GroupCommand, MapMachine, Replica, ShardMap},
+    versions::release,
 };
 use crate::{
     Consistency,
@@ -30,10 +32,10 @@ use crate::{
     error::{ReadError, WriteError, wording::NO_MEMBER},
     groups::Groups,
     node::{AnyNode, Node},
-    runtime::{Backoff, SharedRuntime, Watch, on_worker, sleep, timeout, until},
+    runtime::{Backoff, BoxFuture, SharedRuntime, Watch, sleep, timeout, until},
     sessions::SessionCommand,
     state_machine::{Allowance, guarded},
-    types::{GroupId, NodeId, ShardId},
+    types::{GroupId, NodeId, Role, ShardId},
 };
 
 /// How long a request waits in one group for its shard, before the node checks the map again.
@@ -140,6 +142,18 @@ impl Router {
         Ok(self.map.get())
     }
 
+    /// This future and the next are boxed, because an application would otherwise compile them again.
+    pub(super) fn shard_count(&self) -> BoxFuture<'_, Result<u32, WriteError>> {
+        Box::pin(async move { Ok(self.known_map().await?.shard_count()) })
+    }
+
+    pub(super) fn read_map(&self) -> BoxFuture<'_, Result<ShardMap, ReadError>> {
+        Box::pin(async move {
+            self.known_map().await.map_err(read_error)?;
+            self.map_node.read(|map| map.0.clone()).await
+        })
+    }
+
     /// A removed node receives no further map, and the others ignore its requests.
     fn check_membership(&self) -> Result<(), WriteError> {
         if self.map_node.0.expected_peers.is_removed() { Err(unreachable(NO_MEMBER)) } else { Ok(()) }
@@ -155,13 +169,6 @@ impl Router {
         let map = self.map.get();
         let placement = map.placement(shard).ok().filter(|it| !it.awaits_backup && it.moving_to.is_none())?;
         Some((map.shard_count(), self.routes().replicas.get(&placement.group)?.clone()))
-    }
-
-    pub(super) fn led_shards(&self) -> Vec<ShardId> {
-        let (map, routes) = (self.map.get(), self.routes());
-        let leader = |group| routes.replicas.get(&group)?.last_known_leader();
-        let led = map.placements().filter(|(_, it)| leader(it.group) == Some(self.groups.id()));
-        led.map(|(shard, _)| shard).collect()
     }
 
     /// Sends a request to the group that serves the shard. Repeats it only if it certainly had no effect.
@@ -390,23 +397,29 @@ impl Router {
             }
             Request::Index(known) => self.readable(replica()?.index(shard, known).await?),
             Request::Feed { after, waits } => self.readable(replica()?.page(shard, after, waits).await?),
-            Request::Freeze { to, version } => self.freeze(&replica()?, target, to, version).await,
+            Request::Freeze { to, version } => freeze(self, &replica()?, target, to, version).await,
             Request::Export { offset, bytes_max } => {
-                self.export(&replica()?, target, offset, bytes_max).await
+                serve_export(self, &replica()?, target, offset, bytes_max).await
             }
             Request::Leads(group) => Ok(Reply::Leads(self.leads(group).await)),
             Request::Stopping(node) => {
                 self.peers.avoid(node).await;
                 Ok(Reply::Step(Ok(())))
             }
-            Request::TakeOver { old, new } => Ok(Reply::Step(self.take_over(&replica()?, old, new).await)),
+            Request::TakeOver { old, new } => Ok(Reply::Step(take_over(self, &replica()?, old, new).await)),
             Request::IsLeaving => Ok(Reply::IsLeaving(self.is_leaving.load(Ordering::Relaxed))),
             Request::Stages => replica()?.list_stages().await,
-            Request::Hold { backup, millis } => self.hold_deliveries(backup, millis).await,
-            Request::Release => Ok(Reply::Release(self.release())),
-            Request::Check { exporter, checksum } => self.check(target, exporter, checksum).await,
+            Request::Hold { backup, millis } => hold_deliveries(self, backup, millis).await,
+            Request::Release => Ok(Reply::Release(release(self))),
+            Request::Check { exporter, checksum } => check(self, target, exporter, checksum).await,
             Request::Backup(request) => self.serve_backup(&replica()?, target, request).await,
         }
+    }
+
+    /// Carries out a [`Request::Leads`].
+    pub(super) async fn leads(&self, group: GroupId) -> bool {
+        let Some(replica) = self.routes().replicas.get(&group).cloned() else { return false };
+        !replica.has_stopped() && replica.status().await.role == Role::Leader
     }
 
     /// Leaves a read to the other members if this replica can't restore the shard.
@@ -415,33 +428,6 @@ impl Router {
             Reply::Step(Err(reason)) => Err(unreachable(format!("node {}: {reason}", self.groups.id()))),
             reply => Ok(reply),
         }
-    }
-
-    async fn export(&self, replica: &Replica, source: Target, offset: u64, bytes_max: u64) -> Outcome {
-        let export = replica.wait_for(move |shards| shards.export(source.shard, source.owner.generation));
-        // This replica may not have applied the freeze yet. If it lags, another member sends the shard.
-        let wait_max: Duration = if offset == 0 { WAIT_MAX } else { self.config.request_timeout };
-        let export = timeout(self.runtime(), wait_max, export).await;
-        let export = export.unwrap_or(Err(ReadError::TimedOut)).map_err(write_error)?;
-        self.part_of(replica, export, offset, bytes_max).await
-    }
-
-    pub(super) async fn part_of(
-        &self,
-        replica: &Replica,
-        export: Arc<Export>,
-        offset: u64,
-        bytes_max: u64,
-    ) -> Outcome {
-        let written = on_worker(self.runtime(), "export of a shard", move || export.bytes()).await;
-        let written = written.ok_or(WriteError::Stopped)?;
-        if written.is_err() {
-            timeout(self.runtime(), WAIT_MAX, replica.report_snapshot_error()).await;
-        }
-        let (bytes, checksum) = written.map_err(|reason| WriteError::Rejected { reason })?;
-        let size = bytes.len() as u64;
-        let [start, end] = [offset, offset.saturating_add(bytes_max)].map(|at| at.min(size) as usize);
-        Ok(Reply::Part { part: bytes.slice(start..end), size, checksum })
     }
 }
 

@@ -40,29 +40,14 @@ impl Probe {
 }
 
 impl Router {
-    pub(super) fn release(&self) -> Release {
-        let (version, allowed): (u32, u32) =
-            (self.application.version(), allowed_version(self.application, &self.config));
-        Release { build: self.application.build(), version, allowed, decided: self.decided_version() }
-    }
-
     pub(super) fn decided_version(&self) -> u32 {
         self.routes().decided_version.max(1)
     }
 
     /// Returns whether a write should wait for a version, because its group may be about to put it in force.
     pub(super) fn expects_version(&self, version: u32) -> bool {
-        let Release { allowed, decided, .. } = self.release();
+        let Release { allowed, decided, .. } = release(self);
         version <= decided || version <= allowed && self.routes().version_rounds < FIRST_ROUNDS
-    }
-
-    pub(super) async fn probe(&self, node: NodeId) -> Probe {
-        let ask = self.send_to_node(node, Target::NODE, Request::Release);
-        match timeout(self.runtime(), self.config.election_timeout_max, ask).await {
-            Some(Ok(Reply::Release(release))) => Probe::Known(release),
-            Some(Err(WriteError::LEGACY_REPLY)) => Probe::Legacy,
-            _ => Probe::Silent,
-        }
     }
 
     /// Lets the data groups on this node use a version.
@@ -73,42 +58,6 @@ impl Router {
             routes.replicas.values().for_each(|replica| replica.set_cluster_version(version));
         }
     }
-
-    async fn nodes(&self) -> Vec<NodeId> {
-        self.map_node.membership().await.nodes().collect()
-    }
-
-    /// Asks all nodes for their versions. Returns those that do not allow `wanted`.
-    async fn agree_on_version(&self, wanted: u32) -> Vec<NodeId> {
-        let replicas = self.routes().replicas.clone();
-        for replica in replicas.values() {
-            self.decide(replica.membership().await.version());
-        }
-        let nodes: Vec<NodeId> = self.nodes().await;
-        let mut allowed: Vec<(u32, NodeId)> = Vec::new();
-        for &node in &nodes {
-            let Probe::Known(release) = self.probe(node).await else {
-                allowed.push((1, node));
-                continue;
-            };
-            self.decide(release.decided);
-            allowed.push((release.allowed, node));
-        }
-        let lowest: u32 = allowed.iter().min().map_or(1, |(version, _)| *version);
-        // The linearizable read shows that no node has joined without this one knowing it.
-        if lowest > self.decided_version()
-            && self.map_node.read(|_| ()).await.is_ok()
-            && self.nodes().await == nodes
-        {
-            self.decide(lowest);
-        }
-        // A replica that is still loading may have the version in force.
-        let is_loading: bool = (self.map.get().groups.iter())
-            .any(|(id, group)| group.members.contains(&self.groups.id()) && !replicas.contains_key(id));
-        let rounds: u32 = self.routes().version_rounds;
-        self.routes().version_rounds = rounds.saturating_add(u32::from(!is_loading));
-        allowed.into_iter().filter(|(version, _)| *version < wanted).map(|(_, node)| node).collect()
-    }
 }
 
 /// Raises the version of the cluster up to that of this node.
@@ -116,9 +65,9 @@ pub(super) async fn follow_versions(router: Arc<Router>) {
     router.map.wait_for(|map| !map.shards.is_empty()).await;
     let mut logged: Vec<NodeId> = Vec::new();
     loop {
-        let Release { version, decided, .. } = router.release();
+        let Release { version, decided, .. } = release(&router);
         if decided < version {
-            let nodes: Vec<NodeId> = router.agree_on_version(version).await;
+            let nodes: Vec<NodeId> = agree_on_version(&router, version).await;
             if nodes != logged && router.decided_version() < version {
                 tracing::info!(node = %router.groups.id(), version, ?nodes, "a new version waits for nodes");
                 logged = nodes;
@@ -126,4 +75,55 @@ pub(super) async fn follow_versions(router: Arc<Router>) {
         }
         sleep(router.runtime(), ASK_EVERY).await;
     }
+}
+
+pub(super) fn release(router: &Router) -> Release {
+    let (version, allowed): (u32, u32) =
+        (router.application.version(), allowed_version(router.application, &router.config));
+    Release { build: router.application.build(), version, allowed, decided: router.decided_version() }
+}
+
+pub(super) async fn probe(router: &Router, node: NodeId) -> Probe {
+    let ask = router.send_to_node(node, Target::NODE, Request::Release);
+    match timeout(router.runtime(), router.config.election_timeout_max, ask).await {
+        Some(Ok(Reply::Release(release))) => Probe::Known(release),
+        Some(Err(WriteError::LEGACY_REPLY)) => Probe::Legacy,
+        _ => Probe::Silent,
+    }
+}
+
+async fn all_nodes(router: &Router) -> Vec<NodeId> {
+    router.map_node.membership().await.nodes().collect()
+}
+
+/// Asks all nodes for their versions. Returns those that do not allow `wanted`.
+async fn agree_on_version(router: &Router, wanted: u32) -> Vec<NodeId> {
+    let replicas = router.routes().replicas.clone();
+    for replica in replicas.values() {
+        router.decide(replica.membership().await.version());
+    }
+    let nodes: Vec<NodeId> = all_nodes(router).await;
+    let mut allowed: Vec<(u32, NodeId)> = Vec::new();
+    for &node in &nodes {
+        let Probe::Known(release) = probe(router, node).await else {
+            allowed.push((1, node));
+            continue;
+        };
+        router.decide(release.decided);
+        allowed.push((release.allowed, node));
+    }
+    let lowest: u32 = allowed.iter().min().map_or(1, |(version, _)| *version);
+    // The linearizable read shows that no node has joined without this one knowing it.
+    if lowest > router.decided_version()
+        && router.map_node.read(|_| ()).await.is_ok()
+        && all_nodes(router).await == nodes
+    {
+        router.decide(lowest);
+    }
+    // A replica that is still loading may have the version in force.
+    let is_loading: bool = (router.map.get().groups.iter())
+        .any(|(id, group)| group.members.contains(&router.groups.id()) && !replicas.contains_key(id));
+    let rounds: u32 = router.routes().version_rounds;
+    router.routes().version_rounds = rounds.saturating_add(u32::from(!is_loading));
+    allowed.into_iter().filter(|(version, _)| *version < wanted).map(|(_, node)| node).collect()
 }

@@ -11,7 +11,7 @@ use crate::{
     shards::{
         checksum,
         requests::{BackupRequest, CopyInfo, Outcome, Reply, Target, write_error},
-        routing::Router,
+        routing::{Router, part_of},
         state::{Export, GroupCommand, Replica, Step, index_in},
     },
     state_machine::guarded,
@@ -46,10 +46,12 @@ impl Router {
             BackupRequest::Part { backup, offset, bytes_max } => {
                 return self.part_of_copy(replica, target, backup, offset, bytes_max).await;
             }
-            BackupRequest::Install { is_first: true, part } => self.first_step(replica, target, part).await?,
+            BackupRequest::Install { is_first: true, part } => {
+                first_step(self, replica, target, part).await?
+            }
             BackupRequest::Install { is_first, part } => Ok(Step::Install { is_first, part }),
             BackupRequest::Open { checksum, version } => {
-                self.open_step(replica, target, checksum, version).await?
+                open_step(self, replica, target, checksum, version).await?
             }
         };
         let reply: Reply = match step {
@@ -97,7 +99,7 @@ impl Router {
             Some(held.export.clone())
         };
         let gone = || WriteError::Rejected { reason: "it has dropped its copy".to_owned() };
-        let reply: Reply = self.part_of(replica, use_copy().ok_or_else(gone)?, offset, bytes_max).await?;
+        let reply: Reply = part_of(self, replica, use_copy().ok_or_else(gone)?, offset, bytes_max).await?;
         // Writing the snapshot may have taken long.
         if use_copy().is_some()
             && matches!(reply, Reply::Part { size, .. } if offset.saturating_add(bytes_max) >= size)
@@ -116,55 +118,55 @@ impl Router {
         };
         let _unused: Vec<(u64, Held)> = self.routes().copies.extract_if(.., is_unused).collect();
     }
+}
 
-    /// Returns the step for the first part of a shard. A shard that was moving to a lost group has arrived
-    /// here instead, and stays unless the backup has seen later writes in the lost group.
-    async fn first_step(
-        &self,
-        replica: &Replica,
-        Target { shard, owner, .. }: Target,
-        part: Bytes,
-    ) -> Result<Result<Step, String>, WriteError> {
-        let own = replica.read(move |shards| shards.previous_index(shard, owner.generation));
-        Ok(own.await.map_err(write_error)?.map(|own| match own {
-            Some(index) if own >= index_in(&part) => {
-                Step::Keep { floor: counter_floor(index, self.runtime().unix_time()).0 }
-            }
-            _ => Step::Install { is_first: true, part },
-        }))
-    }
-
-    /// Returns the step that opens an installed shard. Restores the shard as a trial, because a shard that no
-    /// replica can read would impair the whole group.
-    async fn open_step(
-        &self,
-        replica: &Replica,
-        Target { shard, owner, .. }: Target,
-        expected: u32,
-        version: u32,
-    ) -> Result<Result<Step, String>, WriteError> {
-        replica.read(|_| ()).await.map_err(write_error)?;
-        let in_force: u32 = replica.membership().await.version();
-        if version > in_force {
-            return Ok(Err(format!(
-                "it needs version {version} of the application, but version {in_force} is in force; upgrade \
-                 and start all nodes"
-            )));
+/// Returns the step for the first part of a shard. A shard that was moving to a lost group has arrived
+/// here instead, and stays unless the backup has seen later writes in the lost group.
+async fn first_step(
+    router: &Router,
+    replica: &Replica,
+    Target { shard, owner, .. }: Target,
+    part: Bytes,
+) -> Result<Result<Step, String>, WriteError> {
+    let own = replica.read(move |shards| shards.previous_index(shard, owner.generation));
+    Ok(own.await.map_err(write_error)?.map(|own| match own {
+        Some(index) if own >= index_in(&part) => {
+            Step::Keep { floor: counter_floor(index, router.runtime().unix_time()).0 }
         }
-        let parts = replica.inspect(move |shards| shards.received(shard, owner.generation));
-        let parts: Vec<Bytes> = parts.await.ok_or(WriteError::Stopped)?;
-        let now: Duration = self.runtime().unix_time();
-        let application = self.application;
-        let trial = move || {
-            let bytes: Vec<u8> = parts.concat();
-            if checksum(&bytes) != expected {
-                return Err("the copy of the shard is incomplete".to_owned());
-            }
-            let index = guarded(|| application.try_restore(&bytes))
-                .map_err(|reason| format!("this build cannot read it: {reason}"))?;
-            let floor: u64 = counter_floor(index, now).0.max(owner.generation);
-            Ok(Step::Restore { checksum: expected, floor })
-        };
-        on_worker(self.runtime(), "check of a shard", trial).await.ok_or(WriteError::Stopped)
+        _ => Step::Install { is_first: true, part },
+    }))
+}
+
+/// Returns the step that opens an installed shard. Restores the shard as a trial, because a shard that no
+/// replica can read would impair the whole group.
+async fn open_step(
+    router: &Router,
+    replica: &Replica,
+    Target { shard, owner, .. }: Target,
+    expected: u32,
+    version: u32,
+) -> Result<Result<Step, String>, WriteError> {
+    replica.read(|_| ()).await.map_err(write_error)?;
+    let in_force: u32 = replica.membership().await.version();
+    if version > in_force {
+        return Ok(Err(format!(
+            "it needs version {version} of the application, but version {in_force} is in force; upgrade \
+             and start all nodes"
+        )));
     }
+    let parts = replica.inspect(move |shards| shards.received(shard, owner.generation));
+    let parts: Vec<Bytes> = parts.await.ok_or(WriteError::Stopped)?;
+    let now: Duration = router.runtime().unix_time();
+    let application = router.application;
+    let trial = move || {
+        let bytes: Vec<u8> = parts.concat();
+        if checksum(&bytes) != expected {
+            return Err("the copy of the shard is incomplete".to_owned());
+        }
+        let index = guarded(|| application.try_restore(&bytes))
+            .map_err(|reason| format!("this build cannot read it: {reason}"))?;
+        let floor: u64 = counter_floor(index, now).0.max(owner.generation);
+        Ok(Step::Restore { checksum: expected, floor })
+    };
+    on_worker(router.runtime(), "check of a shard", trial).await.ok_or(WriteError::Stopped)
 }

@@ -189,14 +189,12 @@ impl State {
     }
 }
 
-impl Router {
-    /// Carries out a [`Request::Hold`].
-    pub(crate) async fn hold_deliveries(&self, backup: u64, millis: u64) -> Outcome {
-        let (now, duration) = (self.runtime().now(), Duration::from_millis(millis));
-        let stamp = self.map_node.0.delivery_gate().hold(backup, now, now.after(duration));
-        let groups = Vec::from_iter(self.routes().replicas.keys().copied());
-        let leads = groups.into_iter().map(|group| async move { self.leads(group).await.then_some(group) });
-        let held: Held = (stamp, join_all(leads).await.into_iter().flatten().collect());
-        Ok(Reply::Held(postcard::to_allocvec(&held).map_err(unreachable)?.into()))
-    }
+/// Carries out a [`Request::Hold`].
+pub(crate) async fn hold_deliveries(router: &Router, backup: u64, millis: u64) -> Outcome {
+    let (now, duration) = (router.runtime().now(), Duration::from_millis(millis));
+    let stamp = router.map_node.0.delivery_gate().hold(backup, now, now.after(duration));
+    let groups = Vec::from_iter(router.routes().replicas.keys().copied());
+    let leads = groups.into_iter().map(|group| async move { router.leads(group).await.then_some(group) });
+    let held: Held = (stamp, join_all(leads).await.into_iter().flatten().collect());
+    Ok(Reply::Held(postcard::to_allocvec(&held).map_err(unreachable)?.into()))
 }

@@ -5,29 +5,23 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use tokio::sync::OnceCell;
 
 use crate::{
     compat::shards::{exporters_for_legacy, legacy_node},
-    error::WriteError,
+    error::{ReadError, WriteError},
     membership::Membership,
     runtime::{BoxFuture, on_worker, timeout},
     shards::{
-        requests::{Outcome, Reply, Request, Target},
-        routing::{PartSize, Router, WAIT_MAX},
+        requests::{Outcome, Reply, Request, Target, write_error},
+        routing::{Router, ShardCopy, WAIT_MAX, download, export, part_of},
         state::{GroupCommand, Replica, Step},
-        versions::Probe,
+        versions::{Probe, probe, release},
     },
     state_machine::guarded,
     types::{GroupId, NodeId, ShardId},
 };
-
-/// The snapshot of a frozen shard, as one node has written it.
-pub(crate) struct ShardCopy {
-    pub(crate) bytes: Bytes,
-    pub(crate) checksum: u32,
-}
 
 /// Whether a node can restore a copy. The error contains the reason.
 type Verdict = Result<(), String>;
@@ -58,7 +52,7 @@ impl<'a> Transfer<'a> {
     ) -> Result<Transfer<'a>, String> {
         let mut receivers: BTreeMap<NodeId, Probe> = BTreeMap::new();
         for node in membership.nodes().collect::<Vec<_>>() {
-            receivers.insert(node, router.probe(node).await);
+            receivers.insert(node, probe(router, node).await);
         }
         if !membership.has_quorum(|node| receivers.get(&node).is_some_and(|probe| !probe.is_silent())) {
             return Err(format!("no quorum of group {to} reports its release; check its members"));
@@ -68,7 +62,7 @@ impl<'a> Transfer<'a> {
         for &node in &exporters {
             let probe: Probe = match receivers.get(&node) {
                 Some(probe) => *probe,
-                None => router.probe(node).await,
+                None => probe(router, node).await,
             };
             senders.insert(node, probe);
         }
@@ -112,7 +106,7 @@ impl<'a> Transfer<'a> {
             export(offset, bytes_max)
         };
         for &exporter in &self.exporters {
-            let copy: ShardCopy = match self.router.download(exporter, self.source, export).await {
+            let copy: ShardCopy = match download(self.router, exporter, self.source, export).await {
                 Ok(copy) => copy,
                 Err(reason) => {
                     problems.push(reason);
@@ -142,8 +136,8 @@ impl<'a> Transfer<'a> {
 
     /// Lets one member of each build try the copy. Leaves out members that don't respond in time.
     async fn verdicts(&self, exporter: NodeId, copy: &ShardCopy) -> BTreeMap<NodeId, Verdict> {
-        let own: Verdict = self.router.try_restore(copy.bytes.clone()).await;
-        let mut of_builds: BTreeMap<u64, Verdict> = BTreeMap::from([(self.router.release().build, own)]);
+        let own: Verdict = try_restore(self.router, copy.bytes.clone()).await;
+        let mut of_builds: BTreeMap<u64, Verdict> = BTreeMap::from([(release(self.router).build, own)]);
         let mut verdicts: BTreeMap<NodeId, Verdict> = BTreeMap::new();
         for (&node, probe) in &self.receivers {
             let Probe::Known(release) = probe else { continue };
@@ -165,101 +159,83 @@ impl<'a> Transfer<'a> {
     }
 }
 
-pub(crate) fn export(offset: u64, bytes_max: u64) -> Request {
-    Request::Export { offset, bytes_max }
-}
-
 impl Router {
-    pub(crate) fn part_size(&self) -> PartSize<'_> {
-        PartSize::new(self.runtime(), &self.config)
-    }
-
     /// Called when a part of a shard has reached `group`.
     pub(crate) fn note_progress(&self, group: GroupId) {
         self.routes().arrivals.note_progress(group, self.runtime().now());
     }
+}
 
-    /// Carries out a [`Request::Freeze`], unless the snapshot of the shard would not restore its state. A
-    /// frozen shard could neither move nor accept the write that repairs it.
-    pub(crate) async fn freeze(
-        &self,
-        replica: &Replica,
-        Target { shard, owner, .. }: Target,
-        to: GroupId,
-        version: u32,
-    ) -> Outcome {
-        // Waiting for a leader would delay the shards that come from other groups.
-        let leader: NodeId = replica.status().await.leader.ok_or(WriteError::NotLeader { leader: None })?;
-        // The trial must see all acknowledged writes. A follower that lags leaves it to another member.
-        let wait_max: Duration = if leader == replica.id() { self.config.request_timeout } else { WAIT_MAX };
-        let current = timeout(self.runtime(), wait_max, replica.read(|_| ())).await;
-        current.and_then(Result::ok).ok_or(WriteError::Stopped)?;
-        // A large shard takes long, so the trial has no timeout.
-        let trial = replica.inspect(move |shards| shards.trial_export(shard));
-        if let Some(export) = trial.await.ok_or(WriteError::Stopped)? {
-            let written = on_worker(self.runtime(), "export of a shard", move || export?.bytes().map(drop));
-            if let Err(reason) = written.await.ok_or(WriteError::Stopped)? {
-                timeout(self.runtime(), WAIT_MAX, replica.report_snapshot_error()).await;
-                return Ok(Reply::Step(Err(format!("node {}: {reason}", self.groups.id()))));
-            }
-        }
-        replica.write(GroupCommand::Step(shard, owner.generation, Step::Freeze { to, version })).await
-    }
-
-    /// Carries out a [`Request::Check`]. The future is boxed because it can carry out further requests.
-    pub(crate) fn check(&self, source: Target, exporter: NodeId, checksum: u32) -> BoxFuture<'_, Outcome> {
-        let key: (ShardId, u64, u32) = (source.shard, source.owner.generation, checksum);
-        let trial: Arc<OnceCell<Verdict>> = {
-            let trials: &mut Trials = &mut self.routes().trials;
-            trials.retain(|(shard, generation, _), _| *shard != key.0 || *generation >= key.1);
-            trials.entry(key).or_default().clone()
-        };
-        let run = move || async move {
-            match self.download(exporter, source, export).await {
-                Ok(copy) if copy.checksum == checksum => Ok(self.try_restore(copy.bytes).await),
-                Ok(_) => Err(format!("node {exporter} has sent another copy")),
-                Err(reason) => Err(reason),
-            }
-        };
-        Box::pin(async move {
-            let verdict: Result<&Verdict, String> = trial.get_or_try_init(run).await;
-            Ok(Reply::Step(verdict.map_err(|reason| WriteError::Rejected { reason })?.clone()))
-        })
-    }
-
-    async fn try_restore(&self, bytes: Bytes) -> Verdict {
-        let application = self.application;
-        let trial = move || guarded(|| application.try_restore(&bytes).map(drop));
-        on_worker(self.runtime(), "check of a shard", trial).await.ok_or("the node has stopped")?
-    }
-
-    /// All parts must come from the same node, because two nodes may encode the same state differently.
-    pub(crate) async fn download(
-        &self,
-        node: NodeId,
-        source: Target,
-        part: impl Fn(u64, u64) -> Request,
-    ) -> Result<ShardCopy, String> {
-        let (mut bytes, mut part_size) = (BytesMut::new(), self.part_size());
-        loop {
-            let bytes_max = if node == self.groups.id() { u64::MAX } else { part_size.next_bytes() };
-            let request: Request = part(bytes.len() as u64, bytes_max);
-            let (part, size, checksum) = match self.send_to_node(node, source, request).await {
-                Ok(Reply::Part { part, size, checksum }) => (part, size, checksum),
-                Ok(_) | Err(WriteError::Unknown) => return Err(format!("node {node} sends no copy in time")),
-                Err(error) => return Err(format!("node {node} sends no copy: {error}")),
-            };
-            if part.len() as u64 == size {
-                return Ok(ShardCopy { bytes: part, checksum });
-            }
-            bytes.reserve((size as usize).saturating_sub(bytes.len()));
-            bytes.extend_from_slice(&part);
-            if bytes.len() as u64 >= size {
-                if crate::shards::checksum(&bytes) != checksum {
-                    return Err(format!("node {node} has sent parts of different snapshots"));
-                }
-                return Ok(ShardCopy { bytes: bytes.freeze(), checksum });
-            }
+/// Carries out a [`Request::Freeze`], unless the snapshot of the shard would not restore its state. A
+/// frozen shard could neither move nor accept the write that repairs it.
+pub(crate) async fn freeze(
+    router: &Router,
+    replica: &Replica,
+    Target { shard, owner, .. }: Target,
+    to: GroupId,
+    version: u32,
+) -> Outcome {
+    // Waiting for a leader would delay the shards that come from other groups.
+    let leader: NodeId = replica.status().await.leader.ok_or(WriteError::NotLeader { leader: None })?;
+    // The trial must see all acknowledged writes. A follower that lags leaves it to another member.
+    let wait_max: Duration = if leader == replica.id() { router.config.request_timeout } else { WAIT_MAX };
+    let current = timeout(router.runtime(), wait_max, replica.read(|_| ())).await;
+    current.and_then(Result::ok).ok_or(WriteError::Stopped)?;
+    // A large shard takes long, so the trial has no timeout.
+    let trial = replica.inspect(move |shards| shards.trial_export(shard));
+    if let Some(export) = trial.await.ok_or(WriteError::Stopped)? {
+        let written = on_worker(router.runtime(), "export of a shard", move || export?.bytes().map(drop));
+        if let Err(reason) = written.await.ok_or(WriteError::Stopped)? {
+            timeout(router.runtime(), WAIT_MAX, replica.report_snapshot_error()).await;
+            return Ok(Reply::Step(Err(format!("node {}: {reason}", router.groups.id()))));
         }
     }
+    replica.write(GroupCommand::Step(shard, owner.generation, Step::Freeze { to, version })).await
+}
+
+/// Carries out a [`Request::Check`]. The future is boxed because it can carry out further requests.
+pub(crate) fn check(
+    router: &Router,
+    source: Target,
+    exporter: NodeId,
+    checksum: u32,
+) -> BoxFuture<'_, Outcome> {
+    let key: (ShardId, u64, u32) = (source.shard, source.owner.generation, checksum);
+    let trial: Arc<OnceCell<Verdict>> = {
+        let trials: &mut Trials = &mut router.routes().trials;
+        trials.retain(|(shard, generation, _), _| *shard != key.0 || *generation >= key.1);
+        trials.entry(key).or_default().clone()
+    };
+    let run = move || async move {
+        match download(router, exporter, source, export).await {
+            Ok(copy) if copy.checksum == checksum => Ok(try_restore(router, copy.bytes).await),
+            Ok(_) => Err(format!("node {exporter} has sent another copy")),
+            Err(reason) => Err(reason),
+        }
+    };
+    Box::pin(async move {
+        let verdict: Result<&Verdict, String> = trial.get_or_try_init(run).await;
+        Ok(Reply::Step(verdict.map_err(|reason| WriteError::Rejected { reason })?.clone()))
+    })
+}
+
+async fn try_restore(router: &Router, bytes: Bytes) -> Verdict {
+    let application = router.application;
+    let trial = move || guarded(|| application.try_restore(&bytes).map(drop));
+    on_worker(router.runtime(), "check of a shard", trial).await.ok_or("the node has stopped")?
+}
+
+pub(crate) async fn serve_export(
+    router: &Router,
+    replica: &Replica,
+    source: Target,
+    offset: u64,
+    bytes_max: u64,
+) -> Outcome {
+    let export = replica.wait_for(move |shards| shards.export(source.shard, source.owner.generation));
+    // This replica may not have applied the freeze yet. If it lags, another member sends the shard.
+    let wait_max: Duration = if offset == 0 { WAIT_MAX } else { router.config.request_timeout };
+    let export = timeout(router.runtime(), wait_max, export).await;
+    let export = export.unwrap_or(Err(ReadError::TimedOut)).map_err(write_error)?;
+    part_of(router, replica, export, offset, bytes_max).await
 }

@@ -46,7 +46,7 @@ impl<S: Sharded> ShardedNode<S> {
         let mut index = None;
         loop {
             // The index is older than the answer, so no change falls between them.
-            index = Some(self.0.next_index(shard, index).await?);
+            index = Some(next_index(&self.0, shard, index).await?);
             let query = query.clone();
             let answer = self.query_in(shard, Consistency::Linearizable, query).await?;
             if let Some(seen) = look(answer) {
@@ -157,45 +157,12 @@ fn fetch_from(router: Arc<Router>, shard: ShardId) -> Fetch {
     Box::new(move |after, waits| {
         let router = router.clone();
         Box::pin(async move {
-            match router.poll(shard, Request::Feed { after, waits }).await? {
+            match poll(&router, shard, Request::Feed { after, waits }).await? {
                 Reply::Feed(page) => page.map_err(|reason| ReadError::Rejected { reason }),
                 _ => Err(ReadError::TimedOut),
             }
         })
     })
-}
-
-impl Router {
-    /// Waits until the index of a shard differs from `known`.
-    fn next_index(
-        &self,
-        shard: ShardId,
-        known: Option<LogIndex>,
-    ) -> BoxFuture<'_, Result<LogIndex, ReadError>> {
-        Box::pin(async move {
-            loop {
-                match self.poll(shard, Request::Index(known)).await? {
-                    Reply::Index(index) if Some(index) == known => {}
-                    Reply::Index(index) => return Ok(index),
-                    _ => return Err(ReadError::TimedOut),
-                }
-            }
-        })
-    }
-
-    /// Repeats a request without a reply. A waiting one is always in flight when its receiver crashes.
-    async fn poll(&self, shard: ShardId, request: Request) -> Result<Reply, ReadError> {
-        let mut deadline = None;
-        loop {
-            let outcome = self.send_to_shard(shard, request.clone()).await;
-            let now = self.runtime().now();
-            let is_late = now >= *deadline.get_or_insert(now.after(self.config.request_timeout));
-            if is_late || !matches!(outcome, Err(WriteError::Unknown)) {
-                return outcome.map_err(read_error);
-            }
-            sleep(self.runtime(), RETRY_MAX).await;
-        }
-    }
 }
 
 type Acknowledge =
@@ -250,4 +217,35 @@ fn deliver_all(router: Arc<Router>, delivery: Arc<Delivery>) -> BoxFuture<'stati
             }
         }
     })
+}
+
+/// Waits until the index of a shard differs from `known`.
+fn next_index(
+    router: &Router,
+    shard: ShardId,
+    known: Option<LogIndex>,
+) -> BoxFuture<'_, Result<LogIndex, ReadError>> {
+    Box::pin(async move {
+        loop {
+            match poll(router, shard, Request::Index(known)).await? {
+                Reply::Index(index) if Some(index) == known => {}
+                Reply::Index(index) => return Ok(index),
+                _ => return Err(ReadError::TimedOut),
+            }
+        }
+    })
+}
+
+/// Repeats a request without a reply. A waiting one is always in flight when its receiver crashes.
+async fn poll(router: &Router, shard: ShardId, request: Request) -> Result<Reply, ReadError> {
+    let mut deadline = None;
+    loop {
+        let outcome = router.send_to_shard(shard, request.clone()).await;
+        let now = router.runtime().now();
+        let is_late = now >= *deadline.get_or_insert(now.after(router.config.request_timeout));
+        if is_late || !matches!(outcome, Err(WriteError::Unknown)) {
+            return outcome.map_err(read_error);
+        }
+        sleep(router.runtime(), RETRY_MAX).await;
+    }
 }

@@ -42,10 +42,10 @@ impl<S: Sharded> ShardedNode<S> {
         drop(command);
         let home = shard_of(&request.key, shards);
         let key = KeyUse::new(request, &self.0.config, Some((shard, shards.into())));
-        let (output, wait) = self.0.write_keyed(key, [home, shard], since, encoded).await?;
+        let (output, wait) = write_keyed(&self.0, key, [home, shard], since, encoded).await?;
         let output = output.map(Output::take);
         if matches!(&output, SessionOutput::Output(it) if S::is_retryable(it)) {
-            self.0.forget_key(key, shard).await;
+            forget_key(&self.0, key, shard).await;
         }
         note_refusal(&self.0.map_node, &output);
         Ok((output, wait))
@@ -56,53 +56,50 @@ fn unencodable(error: StateMachineError) -> WriteError {
     WriteError::Rejected { reason: explain_encoding(error) }
 }
 
-impl Router {
-    fn write_keyed(
-        &self,
-        key: KeyUse,
-        [home, shard]: [ShardId; 2],
-        since: u32,
-        command: Bytes,
-    ) -> BoxFuture<'_, Result<KeyedOutput<Output>, WriteError>> {
-        Box::pin(async move {
-            // Claims can fill a shard beyond the limits of writes, so the reserve of both lies above theirs.
-            let Attempts { any_user, quiet_user } = key.attempts(&self.config);
-            let write = Attempts { any_user, quiet_user: quiet_user.map(KeyUse::for_claim) };
-            let (claim, send_home) = (Attempts { any_user: any_user.for_claim(), ..write }, |it| {
-                self.send_built_in(home, 1, it, &[])
-            });
-            if home != shard
-                && let refused @ (SessionOutput::Refused(_), _) =
-                    claim.send(BuiltIn::claim, send_home).await?
-            {
-                return Ok(refused);
-            }
-            let written =
-                write.send(BuiltIn::write, |it| self.send_built_in(shard, since, it, &command)).await?;
-            // The claims for one full shard would fill all others. If this fails, the claim expires.
-            if home != shard && matches!(written.0, SessionOutput::Refused(TooManyKeys | TooManyKeysOfUser)) {
-                let _ = send_home(BuiltIn::Release(key)).await;
-            }
-            Ok(written)
-        })
-    }
-
-    fn forget_key(&self, key: KeyUse, shard: ShardId) -> BoxFuture<'_, ()> {
-        Box::pin(key.forget(self.runtime(), move |forget| self.send_built_in(shard, 1, forget, &[])))
-    }
-
-    async fn send_built_in(
-        &self,
-        shard: ShardId,
-        since: u32,
-        built_in: BuiltIn,
-        command: &[u8],
-    ) -> Result<SessionOutput<Output>, WriteError> {
-        let command = built_in.encode_before(command).map_err(unencodable)?;
-        match self.send_to_shard(shard, Request::Command { since, command }).await? {
-            Reply::Output(output) => Ok(output),
-            Reply::Undecodable(reason) => Err(WriteError::Rejected { reason }),
-            _ => Err(WriteError::Unknown),
+fn write_keyed(
+    router: &Router,
+    key: KeyUse,
+    [home, shard]: [ShardId; 2],
+    since: u32,
+    command: Bytes,
+) -> BoxFuture<'_, Result<KeyedOutput<Output>, WriteError>> {
+    Box::pin(async move {
+        // Claims can fill a shard beyond the limits of writes, so the reserve of both lies above theirs.
+        let Attempts { any_user, quiet_user } = key.attempts(&router.config);
+        let write = Attempts { any_user, quiet_user: quiet_user.map(KeyUse::for_claim) };
+        let (claim, send_home) = (Attempts { any_user: any_user.for_claim(), ..write }, |it| {
+            send_built_in(router, home, 1, it, &[])
+        });
+        if home != shard
+            && let refused @ (SessionOutput::Refused(_), _) = claim.send(BuiltIn::claim, send_home).await?
+        {
+            return Ok(refused);
         }
+        let written =
+            write.send(BuiltIn::write, |it| send_built_in(router, shard, since, it, &command)).await?;
+        // The claims for one full shard would fill all others. If this fails, the claim expires.
+        if home != shard && matches!(written.0, SessionOutput::Refused(TooManyKeys | TooManyKeysOfUser)) {
+            let _ = send_home(BuiltIn::Release(key)).await;
+        }
+        Ok(written)
+    })
+}
+
+fn forget_key(router: &Router, key: KeyUse, shard: ShardId) -> BoxFuture<'_, ()> {
+    Box::pin(key.forget(router.runtime(), move |forget| send_built_in(router, shard, 1, forget, &[])))
+}
+
+async fn send_built_in(
+    router: &Router,
+    shard: ShardId,
+    since: u32,
+    built_in: BuiltIn,
+    command: &[u8],
+) -> Result<SessionOutput<Output>, WriteError> {
+    let command = built_in.encode_before(command).map_err(unencodable)?;
+    match router.send_to_shard(shard, Request::Command { since, command }).await? {
+        Reply::Output(output) => Ok(output),
+        Reply::Undecodable(reason) => Err(WriteError::Rejected { reason }),
+        _ => Err(WriteError::Unknown),
     }
 }

@@ -7,12 +7,15 @@
 
 use std::collections::BTreeMap;
 
+use super::{lost, missing::is_current};
 use crate::{
     node::counter_floor,
     shards::{
         Error,
-        moves::{Migrations, ShardCopy, export},
+        backup::{install, open},
+        moves::Migrations,
         requests::{Owner, Target},
+        routing::{ShardCopy, download, export},
         state::{MapChange, MapCommand, Placement, ShardMap, Stage, Step},
     },
     types::{GroupId, LogIndex, ShardId},
@@ -72,7 +75,7 @@ impl Migrations {
     }
 
     async fn repeat_move(&self, shard: ShardId, placement: Placement, to: GroupId) -> Result<(), Error> {
-        if self.router.is_current(shard, placement).await? {
+        if is_current(&self.router, shard, placement).await? {
             tracing::warn!(target: LOG_TARGET, %shard, group = %to, "the shard map has lost a move of this shard; repeating it");
             self.router.map_node.write(MapCommand::Change(MapChange::Move { shard, to })).await??;
         }
@@ -83,13 +86,13 @@ impl Migrations {
     /// it has done so.
     pub(crate) async fn offer_copy(&self, shard: ShardId, generation: u64) -> Result<bool, Error> {
         let holder = self.replica.group();
-        let Some(target) = self.router.lost(shard, Some(holder)).await? else { return Ok(false) };
+        let Some(target) = lost(&self.router, shard, Some(holder)).await? else { return Ok(false) };
         let to = target.owner.group;
         tracing::warn!(target: LOG_TARGET, %shard, group = %to, "a group has lost this shard; continuing with an earlier copy");
         let own = Target { shard, owner: Owner { generation, group: holder }, waits: false };
-        let ShardCopy { bytes, checksum } = self.router.download(self.replica.id(), own, export).await?;
-        self.router.install(target, true, bytes).await?;
-        self.router.open(target, self.replica.membership().await.version(), checksum).await?;
+        let ShardCopy { bytes, checksum } = download(&self.router, self.replica.id(), own, export).await?;
+        install(&self.router, target, true, bytes).await?;
+        open(&self.router, target, self.replica.membership().await.version(), checksum).await?;
         Ok(true)
     }
 }

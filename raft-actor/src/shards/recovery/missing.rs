@@ -129,7 +129,7 @@ async fn check(router: &Router, replica: &Replica, map: &ShardMap) -> Result<boo
             }
             _ => {}
         }
-        let absence = router.search(map, shard, placement).await.unwrap_or_else(|_| {
+        let absence = search(router, map, shard, placement).await.unwrap_or_else(|_| {
             has_failed = true;
             previous.0.get(&shard).copied()
         });
@@ -143,65 +143,67 @@ async fn check(router: &Router, replica: &Replica, map: &ShardMap) -> Result<boo
     Ok(is_complete)
 }
 
-impl Router {
-    /// Follows the moves of a shard from its placement on. Returns `None` if a group has the shard, or if the
-    /// placement is outdated.
-    pub(crate) async fn search(
-        &self,
-        map: &ShardMap,
-        shard: ShardId,
-        placement: Placement,
-    ) -> Result<Option<Absence>, Error> {
-        let is_unknown = |group| !map.groups.contains_key(&group) && !map.former_groups.contains(&group);
-        let mut owner = placement.owner();
-        while map.groups.contains_key(&owner.group) {
-            owner = match self.look(shard, owner).await? {
-                Reply::Redirect(Some(next)) if next.generation > owner.generation => next,
-                // The group creates the first generation itself.
-                Reply::Redirect(_) if owner.generation == 1 => return Ok(None),
-                Reply::Redirect(_) => break,
-                // The map's next move can't take this copy.
-                Reply::Copy(CopyInfo { generation, frozen_for: Some(group), .. })
-                    if generation > placement.generation || is_unknown(group) =>
-                {
-                    Owner { generation: generation + 1, group }
-                }
-                _ => return Ok(None),
-            };
-        }
-        let absence =
-            if is_unknown(owner.group) { Absence::InUnknownGroup(owner.group) } else { Absence::Lost(owner) };
-        Ok(self.is_current(shard, placement).await?.then_some(absence))
+/// Follows the moves of a shard from its placement on. Returns `None` if a group has the shard, or if the
+/// placement is outdated.
+pub(crate) async fn search(
+    router: &Router,
+    map: &ShardMap,
+    shard: ShardId,
+    placement: Placement,
+) -> Result<Option<Absence>, Error> {
+    let is_unknown = |group| !map.groups.contains_key(&group) && !map.former_groups.contains(&group);
+    let mut owner = placement.owner();
+    while map.groups.contains_key(&owner.group) {
+        owner = match look(router, shard, owner).await? {
+            Reply::Redirect(Some(next)) if next.generation > owner.generation => next,
+            // The group creates the first generation itself.
+            Reply::Redirect(_) if owner.generation == 1 => return Ok(None),
+            Reply::Redirect(_) => break,
+            // The map's next move can't take this copy.
+            Reply::Copy(CopyInfo { generation, frozen_for: Some(group), .. })
+                if generation > placement.generation || is_unknown(group) =>
+            {
+                Owner { generation: generation + 1, group }
+            }
+            _ => return Ok(None),
+        };
     }
+    let absence =
+        if is_unknown(owner.group) { Absence::InUnknownGroup(owner.group) } else { Absence::Lost(owner) };
+    Ok(is_current(router, shard, placement).await?.then_some(absence))
+}
 
-    /// Returns the latest copy of a shard that any group has.
-    pub(crate) async fn latest_copy(&self, map: &ShardMap, shard: ShardId) -> Result<Option<Owner>, String> {
-        let mut latest = None;
-        for (&group, _) in map.groups.iter().filter(|(_, it)| it.state != GroupState::Starting) {
-            match self.look(shard, Owner { generation: 1, group }).await {
-                Ok(Reply::Copy(CopyInfo { generation, .. })) => {
-                    latest = latest.max(Some(Owner { generation, group }));
-                }
-                Ok(_) => {}
-                Err(error) => {
-                    return Err(format!(
-                        "group {group} may have a copy of shard {shard}, but is unavailable: {error}; if its \
-                         majority is gone, first run `raftctl shard recover {group}`"
-                    ));
-                }
+/// Returns the latest copy of a shard that any group has.
+pub(crate) async fn latest_copy(
+    router: &Router,
+    map: &ShardMap,
+    shard: ShardId,
+) -> Result<Option<Owner>, String> {
+    let mut latest = None;
+    for (&group, _) in map.groups.iter().filter(|(_, it)| it.state != GroupState::Starting) {
+        match look(router, shard, Owner { generation: 1, group }).await {
+            Ok(Reply::Copy(CopyInfo { generation, .. })) => {
+                latest = latest.max(Some(Owner { generation, group }));
+            }
+            Ok(_) => {}
+            Err(error) => {
+                return Err(format!(
+                    "group {group} may have a copy of shard {shard}, but is unavailable: {error}; if its \
+                     majority is gone, first run `raftctl shard recover {group}`"
+                ));
             }
         }
-        Ok(latest)
     }
+    Ok(latest)
+}
 
-    /// Asks a group for this generation of a shard, or a later one.
-    pub(crate) async fn look(&self, shard: ShardId, owner: Owner) -> Outcome {
-        let take = BackupRequest::Take { backup: 0, consistency: Consistency::Linearizable };
-        self.send_to_group(Target { shard, owner, waits: false }, Request::Backup(take)).await
-    }
+/// Asks a group for this generation of a shard, or a later one.
+pub(crate) async fn look(router: &Router, shard: ShardId, owner: Owner) -> Outcome {
+    let take = BackupRequest::Take { backup: 0, consistency: Consistency::Linearizable };
+    router.send_to_group(Target { shard, owner, waits: false }, Request::Backup(take)).await
+}
 
-    /// The router's copy of the map may be late.
-    pub(crate) async fn is_current(&self, shard: ShardId, placement: Placement) -> Result<bool, Error> {
-        Ok(self.map_node.read(move |map| map.0.placement(shard) == Ok(placement)).await?)
-    }
+/// The router's copy of the map may be late.
+pub(crate) async fn is_current(router: &Router, shard: ShardId, placement: Placement) -> Result<bool, Error> {
+    Ok(router.map_node.read(move |map| map.0.placement(shard) == Ok(placement)).await?)
 }

@@ -28,7 +28,7 @@ pub(crate) async fn lead_successions(router: Arc<Router>) {
     let mut is_stuck = false;
     loop {
         // A leader of an older release logs each request.
-        let pause = if std::mem::take(&mut is_stuck) { router.succession_timeout() } else { CHECK_EVERY };
+        let pause = if std::mem::take(&mut is_stuck) { succession_timeout(&router) } else { CHECK_EVERY };
         sleep(router.runtime(), pause).await;
         let (status, map) = (router.map_node.status().await, router.map.get());
         let successors = &status.membership.plan().successors;
@@ -40,13 +40,13 @@ pub(crate) async fn lead_successions(router: Arc<Router>) {
         for new in BTreeSet::from_iter(successors.values().copied().filter(|new| responds(&status, *new))) {
             let mut moves = remaining(&map, successors, new).into_iter().peekable();
             while let Some((group, old)) = moves.next() {
-                let Err(reason) = router.request_take_over(group, old, new).await else {
+                let Err(reason) = request_take_over(&router, group, old, new).await else {
                     failing_since.remove(&(group, new));
                     break;
                 };
                 // A group that is stuck must not keep the others short of a replica. An election may.
                 let now = router.runtime().now();
-                if now.since(*failing_since.entry((group, new)).or_insert(now)) < router.succession_timeout()
+                if now.since(*failing_since.entry((group, new)).or_insert(now)) < succession_timeout(&router)
                 {
                     break;
                 }
@@ -77,40 +77,43 @@ fn responds(leader: &Status, node: NodeId) -> bool {
     node == leader.id || (silence.is_some() && silence <= leader.election_timeout)
 }
 
-impl Router {
-    /// How long a succession may make no progress. This allows for elections, and for the start of a replica.
-    pub(crate) fn succession_timeout(&self) -> Duration {
-        self.config.election_timeout_max.saturating_mul(10)
-    }
+/// How long a succession may make no progress. This allows for elections, and for the start of a replica.
+pub(crate) fn succession_timeout(router: &Router) -> Duration {
+    router.config.election_timeout_max.saturating_mul(10)
+}
 
-    async fn request_take_over(&self, group: GroupId, old: NodeId, new: NodeId) -> Result<(), String> {
-        let target = Target { owner: Owner { generation: 0, group }, ..Target::NODE };
-        let mut reason = "its leader does not respond, or runs an older release".to_owned();
-        let mut members: Vec<NodeId> = self.members(group);
-        members.sort_by_key(|node| *node == old);
-        for node in members {
-            let request = self.send_to_node(node, target, Request::TakeOver { old, new });
-            match timeout(self.runtime(), self.config.election_timeout_max, request).await {
-                Some(Ok(Reply::Step(Ok(())))) => return Ok(()),
-                Some(Ok(Reply::Step(Err(cause)))) if cause != NOT_LEADER => reason = cause,
-                _ => {}
-            }
+async fn request_take_over(router: &Router, group: GroupId, old: NodeId, new: NodeId) -> Result<(), String> {
+    let target = Target { owner: Owner { generation: 0, group }, ..Target::NODE };
+    let mut reason = "its leader does not respond, or runs an older release".to_owned();
+    let mut members: Vec<NodeId> = router.members(group);
+    members.sort_by_key(|node| *node == old);
+    for node in members {
+        let request = router.send_to_node(node, target, Request::TakeOver { old, new });
+        match timeout(router.runtime(), router.config.election_timeout_max, request).await {
+            Some(Ok(Reply::Step(Ok(())))) => return Ok(()),
+            Some(Ok(Reply::Step(Err(cause)))) if cause != NOT_LEADER => reason = cause,
+            _ => {}
         }
-        Err(reason)
     }
+    Err(reason)
+}
 
-    /// Succeeds if this replica leads, and the move is complete or advances.
-    pub(crate) async fn take_over(&self, replica: &Replica, old: NodeId, new: NodeId) -> Result<(), String> {
-        let address = self.peers.address(new).ok_or("the successor is unknown")?;
-        replica.take_over(old, new, address);
-        let status = replica.status().await;
-        let (members, is_stalled) = (&status.membership, status.stalled_peers.contains(&new));
-        let is_copying = responds(&status, new) && !is_stalled && !members.is_voter(new);
-        match status.role {
-            Role::Leader if !members.contains(old) || members.is_joint() => Ok(()),
-            Role::Leader if is_copying && status.replication_error.is_none() => Ok(()),
-            Role::Leader => Err("the successor does not catch up".to_owned()),
-            _ => Err(NOT_LEADER.to_owned()),
-        }
+/// Succeeds if this replica leads, and the move is complete or advances.
+pub(crate) async fn take_over(
+    router: &Router,
+    replica: &Replica,
+    old: NodeId,
+    new: NodeId,
+) -> Result<(), String> {
+    let address = router.peers.address(new).ok_or("the successor is unknown")?;
+    replica.take_over(old, new, address);
+    let status = replica.status().await;
+    let (members, is_stalled) = (&status.membership, status.stalled_peers.contains(&new));
+    let is_copying = responds(&status, new) && !is_stalled && !members.is_voter(new);
+    match status.role {
+        Role::Leader if !members.contains(old) || members.is_joint() => Ok(()),
+        Role::Leader if is_copying && status.replication_error.is_none() => Ok(()),
+        Role::Leader => Err("the successor does not catch up".to_owned()),
+        _ => Err(NOT_LEADER.to_owned()),
     }
 }

@@ -1,6 +1,6 @@
 //! Both ends of a request to another node.
 
-use std::{convert::Infallible, pin::pin, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
@@ -10,12 +10,10 @@ use crate::{
     compat::shards::check_legacy_write,
     error::{SessionError, WriteError, wording::cannot_decode},
     message::{Envelope, ShardMessage},
-    node::AnyNode,
-    runtime::{Affinity, Permit, timeout},
+    runtime::{Affinity, Permit},
     sessions::{SessionCommand, SessionOutput, built_in::BuiltIn},
     shards::{
         MAP_GROUP,
-        concurrent::try_for_each,
         requests::{Input, Outcome, Reply, Request, Target},
         state::{EncodedWrite, Replica},
     },
@@ -71,48 +69,6 @@ impl Router {
             self.application.decode_request(&body).map_err(unusable)?;
         }
         Ok(outcome)
-    }
-
-    /// Waits until the requests between this node and the others have ended, and prevents new ones.
-    pub(crate) async fn prepare_stop(&self) {
-        self.await_successors().await;
-        self.announce_stop().await;
-        timeout(self.runtime(), self.config.election_timeout_max, self.peers.close()).await;
-    }
-
-    /// Tells the other nodes that this one stops, and waits until their requests to it have ended.
-    async fn announce_stop(&self) {
-        if self.map_node.has_stopped() {
-            return;
-        }
-        let announce = |node: NodeId| async move {
-            // A node that is down sends no requests, and an older release rejects the announcement.
-            let _ = self.forward(node, Target::NODE, Request::Stopping(self.groups.id())).await;
-            Ok::<(), Infallible>(())
-        };
-        let mut announced = pin!(try_for_each(self.peers.others(), usize::MAX, announce));
-        let limit = self.config.election_timeout_max;
-        if timeout(self.runtime(), limit, announced.as_mut()).await.is_some() {
-            return;
-        }
-        // Wait longer for a slow state machine, but not for a silent node or a quorum.
-        let applied = async {
-            if self.is_applying().await {
-                let _ = announced.await;
-            }
-        };
-        timeout(self.runtime(), self.config.final_apply_timeout().saturating_sub(limit), applied).await;
-    }
-
-    /// Returns whether any group has committed entries to apply, and a state machine that does not hang.
-    async fn is_applying(&self) -> bool {
-        for node in self.groups.nodes().into_values() {
-            let status = node.status().await;
-            if status.applied_index < status.commit_index && status.apply_stalled_for.is_none() {
-                return true;
-            }
-        }
-        false
     }
 }
 
