@@ -1,6 +1,7 @@
 //! The task of a data group's leader: it compares the shards of the group with the map, pulls those that are
 //! moving to the group, and deletes those that have left.
 
+mod mismatch;
 mod stuck_moves;
 mod transfer;
 pub(super) mod unreadable;

@@ -1,13 +1,15 @@
 //! Finds and restores the shards that a group or the map has lost.
 
-mod mismatch;
 pub(super) mod missing;
 mod removal;
 
 use bytes::Bytes;
 
 use self::missing::{Absence, latest_copy, look, search};
-pub(super) use self::{missing::Absences, removal::check_removal};
+pub(super) use self::{
+    missing::{Absences, is_current},
+    removal::check_removal,
+};
 use super::{
     backup::{RETRY_AFTER, awaiting, install, open, read_placement, remove_mark},
     requests::{BackupRequest, CopyInfo, Owner, Reply, Request, Target, problem, unreachable, write_error},

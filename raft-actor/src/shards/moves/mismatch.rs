@@ -1,5 +1,5 @@
 //! Brings a data group and the shard map back in line after one of them has lost committed entries, as in a
-//! recovery from a survivor. Until then, a shard can be [missing](super::missing).
+//! recovery from a survivor. Until then, a shard can be [missing](crate::shards::recovery::missing).
 //!
 //! The map records a generation only after a group has opened it, and a group freezes a shard only after the
 //! map has recorded the move. So a group that serves an older generation than the map has lost entries. So
@@ -7,13 +7,13 @@
 
 use std::collections::BTreeMap;
 
-use super::{lost, missing::is_current};
+use super::Migrations;
 use crate::{
     node::counter_floor,
     shards::{
         Error,
         backup::{install, open},
-        moves::Migrations,
+        recovery::{is_current, lost},
         requests::{Owner, Target},
         routing::{ShardCopy, download, export},
         state::{MapChange, MapCommand, Placement, ShardMap, Stage, Step},
