@@ -26,6 +26,7 @@
 
 mod backup;
 mod client;
+mod components;
 mod concurrent;
 #[cfg(test)]
 mod encodings;
@@ -39,7 +40,10 @@ mod routing;
 mod state;
 pub(crate) mod versions;
 
-use std::time::Duration;
+use std::{
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use crc_fast::CrcAlgorithm;
 use serde::{Serialize, de::DeserializeOwned};
@@ -139,4 +143,9 @@ pub fn shard_of_query<S: Sharded>(query: &S::Query, shards: u32) -> Result<Shard
                   or the header raft-shard";
     let key = S::query_key(query).ok_or_else(|| ReadError::Rejected { reason: reason.to_owned() })?;
     Ok(shard_of(key.as_ref(), shards))
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // Only our own code runs under these locks, so the state is valid even if a lock is poisoned.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -21,8 +21,8 @@ pub(super) use self::{
     copies::Copies,
     hold::hold_deliveries,
     restore::{
-        RETRY_AFTER, awaiting, first_map, found, install, open, read_placement, remove_mark, restore_cluster,
-        restored,
+        RETRY_AFTER, Restores, awaiting, first_map, found, install, open, read_placement, remove_mark,
+        restore_cluster, restored,
     },
 };
 use super::{
@@ -182,7 +182,7 @@ impl Search<'_> {
             };
         };
         let data = self.download(node, owner).await.inspect_err(|_| _ = self.progress.failed.insert(node));
-        let version: u32 = info.version.max(self.router.decided_version());
+        let version: u32 = info.version.max(self.router.replicas.decided_version());
         Ok(SavedShard { shard: self.shard, version, data: data? })
     }
 

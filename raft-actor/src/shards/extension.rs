@@ -12,7 +12,9 @@ use tokio::sync::mpsc;
 
 use super::{
     backup::{ShardedBackup, found, restored},
-    replicas::prepare_stop,
+    components::Components,
+    moves::Arrivals,
+    replicas::{CHECK_EVERY, prepare_stop},
     routing::Router,
     state::ShardMap,
 };
@@ -22,7 +24,7 @@ use crate::{
     membership::Membership,
     message::Envelope,
     node::{AnyNode, Consistency, running_groups::Extension},
-    runtime::{BoxFuture, Watch, on_worker},
+    runtime::{BoxFuture, Watch, on_worker, sleep},
     status::{Alarm, Evidence, ShardLayout, problems::ProblemKind},
     storage::GroupStorage,
     types::{ClusterId, GroupId},
@@ -36,6 +38,7 @@ pub(super) struct ShardExtension {
     layout: Watch<(Arc<ShardLayout>, Option<Alarm>)>,
     /// The router owns the groups, and they own this extension.
     source: Weak<Router>,
+    components: Weak<Components>,
     /// A stopped node must release its files.
     storage: Weak<dyn GroupStorage>,
     /// Whether the node has started without the files of any data group.
@@ -43,21 +46,27 @@ pub(super) struct ShardExtension {
 }
 
 impl ShardExtension {
-    /// Adds the extension to `groups`. Also returns the other end of its mailbox.
+    /// Adds the extension to the router's groups. Also returns the other end of its mailbox.
     pub(super) fn attach(
-        groups: &Groups,
-        source: Weak<Router>,
+        router: &Arc<Router>,
+        components: &Arc<Components>,
         storage: Weak<dyn GroupStorage>,
         began_empty: bool,
     ) -> (Arc<ShardExtension>, mpsc::Receiver<Envelope>) {
         let (mailbox, messages) = mpsc::channel(SHARD_MESSAGES_MAX);
+        let (layout, source, components) =
+            (Watch::default(), Arc::downgrade(router), Arc::downgrade(components));
         let extension =
-            Arc::new(ShardExtension { mailbox, layout: Watch::default(), source, storage, began_empty });
-        groups.set_extension(extension.clone());
+            Arc::new(ShardExtension { mailbox, layout, source, components, storage, began_empty });
+        router.groups.set_extension(extension.clone());
         (extension, messages)
     }
 
-    pub(super) fn follow(&self, map: &ShardMap) {
+    fn upgrade(&self) -> Option<(Arc<Router>, Arc<Components>)> {
+        self.source.upgrade().zip(self.components.upgrade())
+    }
+
+    fn follow(&self, map: &ShardMap) {
         let alarm: Option<Alarm> = map.awaiting_backup().next().map(|_| match map.restores {
             Some(_) => ProblemKind::RestoreInProgress.alarm(
                 "The cluster is restoring a backup. `raftctl shard list` counts the missing shards. If they \
@@ -70,6 +79,31 @@ impl ShardExtension {
     }
 }
 
+/// Updates the router's copy of the map.
+pub(super) async fn follow_map(router: Arc<Router>, arrivals: Arc<Arrivals>, extension: Arc<ShardExtension>) {
+    // Catch up first. An old map could start a group that has left, or start it with its initial members
+    // although this node was replaced since then.
+    while router.map_node.read(|_| ()).await.is_err() {
+        sleep(router.runtime(), CHECK_EVERY).await;
+    }
+    router.peers.set_nodes(router.map_node.membership().await);
+    loop {
+        let known = router.map.get().revision;
+        match router.map_node.wait_for(move |map| (map.0.revision > known).then(|| map.0.clone())).await {
+            Ok(map) => {
+                router.peers.follow(&map);
+                extension.follow(&map);
+                arrivals.follow(&map, router.runtime().now());
+                if router.config.self_repair {
+                    router.map_node.set_data_nodes(map.data_nodes());
+                }
+                router.map.set(Arc::new(map));
+            }
+            Err(_) => sleep(router.runtime(), CHECK_EVERY).await,
+        }
+    }
+}
+
 impl Extension for ShardExtension {
     fn deliver(&self, envelope: Envelope) -> bool {
         self.mailbox.try_send(envelope).is_ok()
@@ -77,8 +111,8 @@ impl Extension for ShardExtension {
 
     fn prepare_shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            if let Some(router) = self.source.upgrade() {
-                prepare_stop(&router).await;
+            if let Some((router, components)) = self.upgrade() {
+                prepare_stop(&router, &components.lifecycle.is_leaving).await;
             }
         })
     }
@@ -100,17 +134,15 @@ impl Extension for ShardExtension {
             alarms: Vec::from_iter(alarm),
             ..Evidence::default()
         };
-        if let Some(router) = self.source.upgrade() {
+        if let Some((router, components)) = self.upgrade() {
             evidence.settings = router.config.common_settings();
             evidence.is_starting_groups =
-                !self.began_empty && !router.has_started_replicas.load(Ordering::Relaxed);
-            let routes = router.routes();
-            let is_running = |group: &GroupId| routes.replicas.get(group).is_some_and(|it| !it.has_stopped());
-            for (group, absences) in routes.absences.iter().filter(|(group, _)| is_running(group)) {
-                absences.add_to(&mut evidence, *group);
+                !self.began_empty && !components.lifecycle.has_started_replicas.load(Ordering::Relaxed);
+            for (group, _) in router.replicas.all().iter().filter(|(_, it)| !it.has_stopped()) {
+                components.missing.add_to(&mut evidence, *group);
             }
-            let leads = |group: &GroupId| routes.leaders.get(group) == Some(&router.groups.id());
-            evidence.alarms.extend(routes.arrivals.alarms(router.runtime().now(), leads));
+            let leads = |group: &GroupId| router.reported_leader(*group) == Some(router.groups.id());
+            evidence.alarms.extend(components.arrivals.alarms(router.runtime().now(), leads));
         }
         evidence
     }
@@ -135,7 +167,7 @@ impl Groups {
         cluster_id: ClusterId,
         consistency: Consistency,
     ) -> Result<ShardedBackup, ReadError> {
-        ShardedBackup::begin(self.router().ok_or(ReadError::Stopped)?, cluster_id, consistency).await
+        ShardedBackup::begin(self.router().ok_or(ReadError::Stopped)?.0, cluster_id, consistency).await
     }
 
     /// Does the same as `AnyNode::found_cluster` for group 0. Without `members`, it only offers the backup to
@@ -147,20 +179,23 @@ impl Groups {
         members: Option<Membership>,
         backup: Option<PathBuf>,
     ) -> BoxFuture<'_, Result<bool, String>> {
-        Box::pin(async move { found(&*self.router().ok_or("ithasstopped")?, members, backup).await })
+        Box::pin(async move {
+            let (router, components) = self.router().ok_or("it has stopped")?;
+            found(&router, &components.restores, members, backup).await
+        })
     }
 
     #[doc(hidden)]
     pub fn shards_restored(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            if let Some(router) = self.router() {
+            if let Some((router, _)) = self.router() {
                 restored(&router).await;
             }
         })
     }
 
-    fn router(&self) -> Option<Arc<Router>> {
+    fn router(&self) -> Option<(Arc<Router>, Arc<Components>)> {
         let extension: Arc<dyn Any> = self.extension()?;
-        extension.downcast_ref::<ShardExtension>()?.source.upgrade()
+        extension.downcast_ref::<ShardExtension>()?.upgrade()
     }
 }

@@ -14,10 +14,11 @@ use std::{
 use self::transfer::Transfer;
 pub(super) use self::{
     stuck_moves::Arrivals,
-    transfer::{Trials, check, freeze, serve_export},
+    transfer::{Trials, freeze, serve_export},
 };
 use super::{
     Error, RETRY_MAX, RETRY_MIN,
+    backup::Restores,
     recovery::{check_removal, frozen_for},
     requests::{Reply, Request, Target},
     routing::{PartSize, Router, ShardCopy, WAIT_MAX},
@@ -37,6 +38,8 @@ pub(super) struct Migrations {
     pub(super) router: Arc<Router>,
     pub(super) replica: Replica,
     pub(super) leading: Leading<Untyped>,
+    pub(super) arrivals: Arc<Arrivals>,
+    pub(super) restores: Arc<Restores>,
 }
 
 impl Migrations {
@@ -52,7 +55,7 @@ impl Migrations {
                     self.wait_for_work(map, &stored).await;
                 }
                 Err(error) => {
-                    self.router.routes().arrivals.note_error(self.replica.group(), &error);
+                    self.arrivals.note_error(self.replica.group(), &error);
                     if logged.replace(error.clone()).as_ref() != Some(&error) {
                         tracing::warn!(target: LOG_TARGET, %error, "cannot update the shards of this group; retrying");
                     }
@@ -230,11 +233,11 @@ impl Migrations {
     /// Copies a frozen shard into the log of this group, and opens it.
     async fn copy(&self, transfer: Transfer<'_>, source: Target) -> Result<(), Error> {
         let (shard, generation) = (source.shard, source.owner.generation + 1);
-        let ShardCopy { bytes, checksum } = transfer.fetch().await?;
+        let ShardCopy { bytes, checksum } = transfer.fetch(&self.arrivals).await?;
         for (number, part) in PartSize::new(&self.router).split(bytes.clone()).enumerate() {
             let install = Step::Install { is_first: number == 0, part };
             self.step(shard, generation, install).await?;
-            self.router.note_progress(self.replica.group());
+            self.arrivals.note_progress(self.replica.group(), self.router.runtime().now());
         }
         self.step(shard, generation, Step::Open { checksum }).await?;
         tracing::info!(target: LOG_TARGET, %shard, from = %source.owner.group, bytes = bytes.len(), "a shard has arrived");

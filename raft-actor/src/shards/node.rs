@@ -9,12 +9,13 @@ use bytes::Bytes;
 
 use super::{
     MAP_GROUP, Sharded,
-    backup::{ShardedBackup, first_map, restore_cluster},
+    backup::{Restores, ShardedBackup, first_map, restore_cluster},
+    components::Components,
     concurrent,
-    extension::ShardExtension,
+    extension::{ShardExtension, follow_map},
     recovery::{check_removal, give_up_group, install_shard, open_shard},
     replicas::{
-        allow_repairs, follow_map, lacks_data_groups, lead_successions, repair, report_members, run_replicas,
+        allow_repairs, lacks_data_groups, lead_successions, repair, report_members, run_replicas,
         with_storage,
     },
     requests::{Input, Outcome, Output, Reply, Request, read_error},
@@ -67,7 +68,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 ///     Ok(ShardedNode::builder(&groups, MemoryGroupStorage::new()).initial_groups(2).start().await?)
 /// }
 /// ```
-pub struct ShardedNode<S: Sharded>(pub(super) Arc<Router>, PhantomData<fn(S) -> S>);
+pub struct ShardedNode<S: Sharded>(Arc<Router>, Arc<Restores>, PhantomData<fn(S) -> S>);
 
 impl<S: Sharded> ShardedNode<S> {
     /// Returns a builder. The node starts and stops its groups in `groups`, so add no other groups there.
@@ -215,7 +216,7 @@ impl<S: Sharded> ShardedNode<S> {
     /// Returns the leader of a shard's group, as far as this node knows. Requests are fastest there.
     pub fn leader_of(&self, shard: ShardId) -> Option<NodeId> {
         let group = self.0.map.get().placement(shard).ok()?.group;
-        self.0.routes().leader(group)
+        self.0.leader(group)
     }
 
     /// Returns the shards whose groups this node leads. This is public only for `raft-net-http`.
@@ -284,7 +285,7 @@ impl<S: Sharded> ShardedNode<S> {
     ///
     /// See [`MapError`]. After an error, begin again with the first part.
     pub async fn install_shard(&self, shard: ShardId, is_first: bool, part: Bytes) -> Result<(), MapError> {
-        install_shard(&self.0, shard, is_first, part).await
+        install_shard(&self.0, &self.1, shard, is_first, part).await
     }
 
     /// Starts serving a shard whose parts are all [installed](ShardedNode::install_shard). The other
@@ -310,7 +311,7 @@ fn check_shard(named: ShardId, actual: ShardId) -> Result<(), WriteError> {
 
 impl<S: Sharded> Clone for ShardedNode<S> {
     fn clone(&self) -> ShardedNode<S> {
-        ShardedNode(self.0.clone(), PhantomData)
+        ShardedNode(self.0.clone(), self.1.clone(), PhantomData)
     }
 }
 
@@ -373,11 +374,13 @@ impl<S: Sharded> ShardedNodeBuilder<S> {
     pub async fn start(self) -> Result<ShardedNode<S>, StartError> {
         self.parts.validate(Shard::<S>::check())?;
         let outboxes = declared_outboxes(&S::default());
-        let router = self.parts.start(application::<S>()).await?;
+        let (router, restores) = self.parts.start(application::<S>()).await?;
         router.map_node.expect_deliveries(outboxes);
-        Ok(ShardedNode(router, PhantomData))
+        Ok(ShardedNode(router, restores, PhantomData))
     }
 }
+
+type Started = Result<(Arc<Router>, Arc<Restores>), StartError>;
 
 struct Parts {
     groups: Groups,
@@ -391,14 +394,11 @@ struct Parts {
 
 impl Parts {
     /// The future is boxed, because an application would otherwise compile it again.
-    fn start(
-        self,
-        application: &'static dyn Application,
-    ) -> BoxFuture<'static, Result<Arc<Router>, StartError>> {
+    fn start(self, application: &'static dyn Application) -> BoxFuture<'static, Started> {
         Box::pin(self.start_tasks(application))
     }
 
-    async fn start_tasks(self, application: &'static dyn Application) -> Result<Arc<Router>, StartError> {
+    async fn start_tasks(self, application: &'static dyn Application) -> Started {
         let Parts { groups, storage, config, initial_groups, shards, joins, backup } = self;
         if config.self_repair {
             storage.protect_replicas(&[]);
@@ -424,12 +424,17 @@ impl Parts {
             lead_map(node.clone(), leading, shards, initial_groups)
         });
 
-        let router = Arc::new(Router::new(application, groups.clone(), config, map_node.clone()));
+        let components = Arc::new(Components::default());
+        let Components { copies, restores, missing, arrivals, lifecycle, .. } = &*components;
+        let router =
+            Arc::new(Router::new(application, groups.clone(), config, map_node.clone(), components.clone()));
         let (extension, messages) =
-            ShardExtension::attach(&groups, Arc::downgrade(&router), Arc::downgrade(&storage), is_empty);
-        let restorer: Arc<Router> = router.clone();
-        router.backup_file.set(backup);
-        map_node.while_leading_inline("restore", move |leading| restore_cluster(restorer.clone(), leading));
+            ShardExtension::attach(&router, &components, Arc::downgrade(&storage), is_empty);
+        let (restorer, state) = (router.clone(), restores.clone());
+        restores.file.set(backup);
+        map_node.while_leading_inline("restore", move |leading| {
+            restore_cluster(restorer.clone(), state.clone(), leading)
+        });
         if router.config.self_repair {
             let router: Arc<Router> = router.clone();
             map_node.while_leading_inline("empty nodes", move |_| allow_repairs(router.clone()));
@@ -447,12 +452,14 @@ impl Parts {
                 Box::pin(async move { until(node.stopped(), task).await.unwrap_or(()) }),
             );
         };
-        spawn("copy of the shard map", Box::pin(follow_map(router.clone(), extension)));
-        spawn("members of groups", Box::pin(report_members(router.clone())));
+        spawn("copy of the shard map", Box::pin(follow_map(router.clone(), arrivals.clone(), extension)));
+        spawn("members of groups", Box::pin(report_members(router.clone(), copies.clone())));
         spawn("version of the cluster", Box::pin(follow_versions(router.clone())));
         spawn("requests for shards", Box::pin(router.clone().serve_peers(messages)));
-        runtime.spawn("replicas", place, Box::pin(run_replicas(router.clone(), storage)));
-        Ok(router)
+        let (lifecycle, missing, arrivals) = (lifecycle.clone(), missing.clone(), arrivals.clone());
+        let replicas = run_replicas(router.clone(), storage, lifecycle, missing, arrivals, restores.clone());
+        runtime.spawn("replicas", place, Box::pin(replicas));
+        Ok((router, restores.clone()))
     }
 
     fn validate(&self, machine: Result<(), StateMachineError>) -> Result<(), ConfigError> {
@@ -536,8 +543,8 @@ async fn join_many(router: &Router, group: GroupId, members: BTreeSet<NodeId>) -
 }
 
 fn led_shards(router: &Router) -> Vec<ShardId> {
-    let (map, routes) = (router.map.get(), router.routes());
-    let leader = |group| routes.replicas.get(&group)?.last_known_leader();
+    let (map, replicas) = (router.map.get(), router.replicas.all());
+    let leader = |group| replicas.get(&group)?.last_known_leader();
     let led = map.placements().filter(|(_, it)| leader(it.group) == Some(router.groups.id()));
     led.map(|(shard, _)| shard).collect()
 }

@@ -7,11 +7,11 @@ use bytes::Bytes;
 
 use self::missing::{Absence, latest_copy, look, search};
 pub(super) use self::{
-    missing::{Absences, is_current},
+    missing::{MissingShards, is_current},
     removal::check_removal,
 };
 use super::{
-    backup::{RETRY_AFTER, awaiting, install, open, read_placement, remove_mark},
+    backup::{RETRY_AFTER, Restores, awaiting, install, open, read_placement, remove_mark},
     requests::{BackupRequest, CopyInfo, Owner, Reply, Request, Target, problem, unreachable, write_error},
     routing::Router,
     state::{MapChange, MapCommand, MapError, ShardMap},
@@ -165,19 +165,20 @@ pub(super) fn give_up_group(router: &Router, group: GroupId) -> BoxFuture<'_, Re
     })
 }
 
-pub(super) fn install_shard(
-    router: &Router,
+pub(super) fn install_shard<'a>(
+    router: &'a Router,
+    restores: &'a Restores,
     shard: ShardId,
     is_first: bool,
     part: Bytes,
-) -> BoxFuture<'_, Result<(), MapError>> {
+) -> BoxFuture<'a, Result<(), MapError>> {
     Box::pin(async move {
         let target = match lost(router, shard, None).await? {
             None => awaiting(router, shard).await?,
             target => target,
         };
         let Some(target) = target else { return Ok(()) };
-        install(router, target, is_first, part).await
+        install(router, restores, target, is_first, part).await
     })
 }
 

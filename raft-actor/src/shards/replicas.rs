@@ -8,7 +8,10 @@ mod succession;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -19,10 +22,10 @@ pub(super) use self::{
     succession::{lead_successions, take_over},
 };
 use super::{
+    backup::{Copies, Restores},
     concurrent::try_for_each,
-    extension::ShardExtension,
-    moves::{Migrations, unreadable},
-    recovery::{Absences, missing},
+    moves::{Arrivals, Migrations, unreadable},
+    recovery::{MissingShards, missing},
     routing::Router,
     state::{DataGroup, MapCommand, MapMachine, Replica, ShardMap},
 };
@@ -37,7 +40,7 @@ use crate::{
 };
 
 /// How often the node checks the members and the leaders of its groups.
-const CHECK_EVERY: Duration = Duration::from_millis(200);
+pub(super) const CHECK_EVERY: Duration = Duration::from_millis(200);
 
 /// The maximum number of groups per check. More groups take turns.
 const CHECKED_MAX: usize = 128;
@@ -48,33 +51,17 @@ const STARTING_MAX: usize = 4;
 /// How long a replica that could not start waits before its next start.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// Updates the router's copy of the map.
-pub(super) async fn follow_map(router: Arc<Router>, extension: Arc<ShardExtension>) {
-    // Catch up first. An old map could start a group that has left, or start it with its initial members
-    // although this node was replaced since then.
-    while router.map_node.read(|_| ()).await.is_err() {
-        sleep(router.runtime(), CHECK_EVERY).await;
-    }
-    router.peers.set_nodes(router.map_node.membership().await);
-    loop {
-        let known = router.map.get().revision;
-        match router.map_node.wait_for(move |map| (map.0.revision > known).then(|| map.0.clone())).await {
-            Ok(map) => {
-                router.peers.follow(&map);
-                extension.follow(&map);
-                router.routes().arrivals.follow(&map, router.runtime().now());
-                if router.config.self_repair {
-                    router.map_node.set_data_nodes(map.data_nodes());
-                }
-                router.map.set(Arc::new(map));
-            }
-            Err(_) => sleep(router.runtime(), CHECK_EVERY).await,
-        }
-    }
+/// How far this node is in its start and its stop.
+#[derive(Default)]
+pub(super) struct Lifecycle {
+    /// Whether this node has read the map, and has tried to start each of its replicas.
+    pub(super) has_started_replicas: AtomicBool,
+    /// Whether this node stops, and [does not let another one go first](departure).
+    pub(super) is_leaving: AtomicBool,
 }
 
 /// Reports the leaders of the local groups to the router, and their changed or stuck members to group 0.
-pub(super) async fn report_members(router: Arc<Router>) {
+pub(super) async fn report_members(router: Arc<Router>, copies: Arc<Copies>) {
     let mut unchecked: Vec<GroupId> = Vec::new();
     let mut stuck: BTreeMap<GroupId, BTreeSet<NodeId>> = BTreeMap::new();
     loop {
@@ -84,16 +71,15 @@ pub(super) async fn report_members(router: Arc<Router>) {
             return router.map.set(Arc::new(ShardMap { revision: u64::MAX, ..ShardMap::default() }));
         }
         router.peers.set_nodes(node.membership);
-        router.drop_unused_copies();
+        copies.drop_unused(&router);
         if unchecked.is_empty() {
-            unchecked.extend(router.routes().replicas.keys());
+            unchecked.extend(router.replicas.all().keys());
             stuck.retain(|group, _| unchecked.binary_search(group).is_ok());
         }
         let mut changes: Vec<MapCommand> = Vec::new();
         for group in unchecked.drain(..unchecked.len().min(CHECKED_MAX)) {
             stuck.remove(&group);
-            let replica: Option<Replica> = router.routes().replicas.get(&group).cloned();
-            let Some(replica) = replica.filter(|replica| !replica.has_stopped()) else { continue };
+            let Some(replica) = router.replicas.get(group).filter(|it| !it.has_stopped()) else { continue };
             let status = replica.status().await;
             router.set_leader(group, status.leader);
             let (members, index) = (status.membership.nodes().collect(), status.membership_log_id.index);
@@ -120,15 +106,23 @@ pub(super) async fn report_members(router: Arc<Router>) {
 }
 
 /// Runs the groups that the map assigns to this node. Stops them when the group of the map stops.
-pub(super) async fn run_replicas(router: Arc<Router>, storage: Arc<dyn GroupStorage>) {
+pub(super) async fn run_replicas(
+    router: Arc<Router>,
+    storage: Arc<dyn GroupStorage>,
+    lifecycle: Arc<Lifecycle>,
+    missing: Arc<MissingShards>,
+    arrivals: Arc<Arrivals>,
+    restores: Arc<Restores>,
+) {
+    let (deleted, must_retry) = Default::default();
     let mut replicas =
-        Replicas { router: router.clone(), storage, deleted: BTreeSet::new(), must_retry: Arc::default() };
+        Replicas { router: router.clone(), storage, deleted, must_retry, missing, arrivals, restores };
     loop {
         let map = router.map.get();
         replicas.must_retry.set(false);
         match replicas.follow(&map).await {
             Ok(()) if map.revision == 0 => {}
-            Ok(()) => router.has_started_replicas.store(true, Ordering::Relaxed),
+            Ok(()) => lifecycle.has_started_replicas.store(true, Ordering::Relaxed),
             Err(reason) => router.map_node.fail(reason),
         }
         let retry = async {
@@ -140,8 +134,7 @@ pub(super) async fn run_replicas(router: Arc<Router>, storage: Arc<dyn GroupStor
             break;
         }
     }
-    let replicas = router.routes().replicas.clone();
-    for replica in replicas.values() {
+    for replica in router.replicas.all().values() {
         replica.shutdown().await;
     }
 }
@@ -153,6 +146,9 @@ struct Replicas {
     deleted: BTreeSet<GroupId>,
     /// Whether a replica does not run because of a shortage, or because its repair has to wait.
     must_retry: Arc<Watch<bool>>,
+    missing: Arc<MissingShards>,
+    arrivals: Arc<Arrivals>,
+    restores: Arc<Restores>,
 }
 
 impl Replicas {
@@ -167,19 +163,18 @@ impl Replicas {
             self.storage.protect_replicas(&Vec::from_iter(elsewhere.chain(&map.former_groups).copied()));
         }
         // The process outlives a failed group, so no service manager would start that group again.
-        let replicas = router.routes().replicas.clone();
-        for (id, replica) in replicas {
+        for (id, replica) in router.replicas.all() {
             if replica.has_stopped() && has_met_shortage(&replica.node).await {
-                router.routes().replicas.remove(&id);
+                router.replicas.remove(id);
                 router.groups.remove(id).await;
             }
         }
-        let running: BTreeSet<GroupId> = router.routes().replicas.keys().copied().collect();
+        let running: BTreeSet<GroupId> = router.replicas.all().into_keys().collect();
         let missing = map.groups.iter().filter(|(id, group)| runs_here(group) && !running.contains(id));
         self.start_all(map, missing.map(|(id, _)| *id).collect()).await?;
         // A removed member keeps its files, because the group may already have added it again.
         for id in running.into_iter().filter(|id| !map.groups.get(id).is_some_and(runs_here)) {
-            router.routes().replicas.remove(&id);
+            router.replicas.remove(id);
             router.groups.remove(id).await;
         }
         // The files of a lost group can be newer than the backup that has replaced them.
@@ -268,15 +263,11 @@ impl Replicas {
         let application = router.application;
         let replica = Replica { node: application.start(builder, impairment.clone()).await?, application };
         replica.watch_impairment(impairment.clone());
-        {
-            // Under this lock, the replica can't miss a new version.
-            let mut routes = router.routes();
-            replica.set_cluster_version(routes.decided_version);
-            routes.replicas.insert(id, replica.clone());
-            routes.absences.insert(id, Absences::unchecked(&router.map.get(), id));
-        }
-        let (node, watch) = (replica.node.clone(), missing::watch(router.clone(), replica.clone()));
-        let must_retry = self.must_retry.clone();
+        // In this order, the evidence never has a running replica without its unchecked shards.
+        self.missing.mark_unchecked(&router.map.get(), id);
+        router.replicas.insert(id, replica.clone());
+        let watch = missing::watch(router.clone(), self.missing.clone(), replica.clone());
+        let (node, must_retry) = (replica.node.clone(), self.must_retry.clone());
         let watch = async move {
             until(node.stopped(), watch).await;
             if has_met_shortage(&node).await {
@@ -286,8 +277,10 @@ impl Replicas {
         router.runtime().spawn("missing shards", Affinity::Group(id), Box::pin(watch));
         let watch = unreadable::watch(router.clone(), replica.clone(), impairment);
         router.runtime().spawn("unreadable shards", Affinity::Group(id), Box::pin(watch));
+        let (arrivals, restores) = (self.arrivals.clone(), self.restores.clone());
         replica.clone().while_leading_inline("migrations", move |leading| {
-            Migrations { router: router.clone(), replica: replica.clone(), leading }.run()
+            let (arrivals, restores) = (arrivals.clone(), restores.clone());
+            Migrations { router: router.clone(), replica: replica.clone(), leading, arrivals, restores }.run()
         });
         Ok(())
     }

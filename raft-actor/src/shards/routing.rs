@@ -6,24 +6,21 @@ mod peers;
 
 use std::{
     collections::BTreeMap,
-    path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
+        Arc, Mutex,
+        atomic::{AtomicU32, Ordering},
     },
     time::Duration,
 };
 
-pub(super) use self::parts::{PartSize, ShardCopy, download, export, part_of};
-use self::{parts::Pace, peers::Peers};
+use async_trait::async_trait;
+
+pub(super) use self::parts::{Pace, PartSize, ShardCopy, download, export, part_of};
+use self::peers::Peers;
 use super::{
-    backup::{Copies, hold_deliveries},
-    moves::{Arrivals, Trials, check, freeze, serve_export},
-    recovery::Absences,
-    replicas::take_over,
+    lock,
     requests::{Input, Outcome, Owner, Reply, Request, Target, read_error, unreachable, write_error},
-    state::{Application, GroupCommand, MapMachine, Replica, ShardMap},
-    versions::release,
+    state::{Application, GroupCommand, LocalReplicas, MapMachine, Replica, ShardMap, allowed_version},
 };
 use crate::{
     Consistency,
@@ -35,7 +32,7 @@ use crate::{
     runtime::{Backoff, BoxFuture, SharedRuntime, Watch, sleep, timeout, until},
     sessions::SessionCommand,
     state_machine::{Allowance, guarded},
-    types::{GroupId, NodeId, Role, ShardId},
+    types::{GroupId, NodeId, ShardId},
 };
 
 /// How long a request waits in one group for its shard, before the node checks the map again.
@@ -44,6 +41,10 @@ pub(super) const WAIT_MAX: Duration = Duration::from_millis(500);
 /// The limits for the delay before the next attempt, if no node of a group was available.
 pub(super) const RETRY_MIN: Duration = Duration::from_millis(2);
 pub(super) const RETRY_MAX: Duration = Duration::from_millis(200);
+
+/// After a start, writes of a new version wait for this many rounds. The first ones can miss nodes that are
+/// starting, too.
+const FIRST_ROUNDS: u32 = 3;
 
 /// The outcome that another node has sent, or why this node has no reply.
 pub(super) type Replied = Result<Outcome, WriteError>;
@@ -60,41 +61,32 @@ pub(super) struct Router {
     pub(super) peers: Peers,
     /// The newest version of the application that this node can apply.
     pub(super) build_version: u32,
-    /// Whether this node stops, and does not let another one go first.
-    pub(super) is_leaving: AtomicBool,
-    /// Whether this node has read the map, and has tried to start each of its replicas.
-    pub(super) has_started_replicas: AtomicBool,
-    /// The backup from which the cluster starts, if this node has it.
-    pub(super) backup_file: Watch<Option<PathBuf>>,
+    pub(super) replicas: LocalReplicas,
+    /// How often this node has asked all others for their versions. Only one task writes it.
+    pub(super) version_rounds: AtomicU32,
+    handler: Arc<dyn Handler>,
     routes: Mutex<Routes>,
 }
 
 #[derive(Default)]
-pub(super) struct Routes {
-    /// The data groups that run on this node.
-    pub(super) replicas: BTreeMap<GroupId, Replica>,
-    /// The shards that each of them has not found.
-    pub(super) absences: BTreeMap<GroupId, Absences>,
+struct Routes {
     /// The last known leader of each group.
-    pub(super) leaders: BTreeMap<GroupId, NodeId>,
-    /// The [version of the cluster](super::versions), or 0 until this node knows one above 1.
-    pub(super) decided_version: u32,
-    /// How often this node has asked all others for their versions.
-    pub(super) version_rounds: u32,
-    pub(super) trials: Trials,
-    pub(super) copies: Copies,
-    pub(super) install_pace: Option<Pace>,
-    pub(super) arrivals: Arrivals,
+    leaders: BTreeMap<GroupId, NodeId>,
     /// Of the requests that wait for a group's leader, only the holder of its lock probes the members.
-    pub(super) searches: BTreeMap<GroupId, Arc<tokio::sync::Mutex<()>>>,
+    searches: BTreeMap<GroupId, Arc<tokio::sync::Mutex<()>>>,
 }
 
-impl Routes {
-    /// A local replica learns of a new leader before `leaders` does.
-    pub(super) fn leader(&self, group: GroupId) -> Option<NodeId> {
-        let own = self.replicas.get(&group).and_then(|replica| replica.last_known_leader());
-        own.or_else(|| self.leaders.get(&group).copied())
-    }
+/// Carries out the requests of the parts that build on the router, so that it need not import them.
+#[async_trait]
+pub(super) trait Handler: Send + Sync {
+    async fn handle(&self, router: &Router, target: Target, request: Request) -> Outcome;
+}
+
+/// The local replica that a request has reached.
+pub(super) struct Addressee<'a> {
+    pub(super) router: &'a Router,
+    pub(super) replica: Replica,
+    pub(super) target: Target,
 }
 
 impl Router {
@@ -103,31 +95,27 @@ impl Router {
         groups: Groups,
         config: Config,
         map_node: Node<MapMachine>,
+        handler: Arc<dyn Handler>,
     ) -> Router {
-        let peers = Peers::new(groups.clone(), &config);
-        let build_version: u32 = application.version();
+        let (peers, build_version) = (Peers::new(groups.clone(), &config), application.version());
+        let (map, replicas, version_rounds, routes) = Default::default();
         Router {
             application,
-            backup_file: Watch::default(),
             groups,
             config,
             map_node,
-            map: Watch::default(),
+            map,
             peers,
             build_version,
-            is_leaving: AtomicBool::new(false),
-            has_started_replicas: AtomicBool::new(false),
-            routes: Mutex::default(),
+            replicas,
+            version_rounds,
+            handler,
+            routes,
         }
     }
 
     pub(super) fn runtime(&self) -> &SharedRuntime {
         self.groups.runtime()
-    }
-
-    pub(super) fn routes(&self) -> MutexGuard<'_, Routes> {
-        // Only our own code runs under this lock, so the state is valid even if the lock is poisoned.
-        self.routes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns this node's copy of the map. After a start, waits for the first copy.
@@ -168,7 +156,7 @@ impl Router {
     pub(super) fn local_replica(&self, shard: ShardId) -> Option<(u32, Replica)> {
         let map = self.map.get();
         let placement = map.placement(shard).ok().filter(|it| !it.awaits_backup && it.moving_to.is_none())?;
-        Some((map.shard_count(), self.routes().replicas.get(&placement.group)?.clone()))
+        Some((map.shard_count(), self.replicas.get(placement.group)?))
     }
 
     /// Sends a request to the group that serves the shard. Repeats it only if it certainly had no effect.
@@ -216,6 +204,13 @@ impl Router {
         }
     }
 
+    /// Returns whether a write should wait for a version, because its group may be about to put it in force.
+    fn expects_version(&self, version: u32) -> bool {
+        let is_starting: bool = self.version_rounds.load(Ordering::Relaxed) < FIRST_ROUNDS;
+        version <= self.replicas.decided_version()
+            || is_starting && version <= allowed_version(self.application, &self.config)
+    }
+
     /// Sends a request to the first node of the group that is available.
     pub(super) async fn send_to_group(&self, target: Target, request: Request) -> Outcome {
         let group = target.owner.group;
@@ -245,7 +240,7 @@ impl Router {
     /// Gives up on a client's request if `node` has frozen as the leader, and has a successor.
     async fn send_to_member(&self, node: NodeId, target: Target, request: Request) -> Replied {
         let group = target.owner.group;
-        let is_leader = self.routes().leaders.get(&group) == Some(&node);
+        let is_leader = self.reported_leader(group) == Some(node);
         let error = match request {
             Request::Write(_) if is_leader => WriteError::Unknown,
             Request::Query(..) if is_leader => unreachable(format!("node {node} does not respond")),
@@ -260,7 +255,7 @@ impl Router {
     async fn await_successor(&self, node: NodeId, group: GroupId) {
         let (runtime, silence) = (self.runtime(), self.config.election_timeout_min);
         sleep(runtime, silence / 2).await;
-        let search = self.routes().searches.entry(group).or_default().clone();
+        let search = lock(&self.routes).searches.entry(group).or_default().clone();
         let _turn = search.lock().await;
         let leads = |member| async move {
             let reply = self.forward(member, Target::NODE, Request::Leads(group)).await;
@@ -273,7 +268,7 @@ impl Router {
                 sleep(runtime, silence / 2).await;
             }
         };
-        let is_replaced = || self.routes().leaders.get(&group).is_some_and(|leader| *leader != node);
+        let is_replaced = || self.reported_leader(group).is_some_and(|leader| leader != node);
         let found = async {
             while !(self.peers.is_silent(node, silence) && is_replaced()) {
                 sleep(runtime, self.config.heartbeat_interval / 2).await;
@@ -295,12 +290,9 @@ impl Router {
         match request {
             Request::Query(Consistency::Local, _) => None,
             Request::Query(..)
-            | Request::Write(SessionCommand::Open(_) | SessionCommand::OpenNamed { .. }) => self
-                .routes()
-                .replicas
-                .get(&group)
-                .filter(|it| it.0.turns.is_behind.load(Ordering::Relaxed))
-                .cloned(),
+            | Request::Write(SessionCommand::Open(_) | SessionCommand::OpenNamed { .. }) => {
+                self.replicas.get(group).filter(|it| it.0.turns.is_behind.load(Ordering::Relaxed))
+            }
             _ => None,
         }
     }
@@ -320,7 +312,7 @@ impl Router {
 
     /// Returns this node if it runs the group, and then the other members.
     pub(super) fn members(&self, group: GroupId) -> Vec<NodeId> {
-        let runs_here: bool = self.routes().replicas.contains_key(&group);
+        let runs_here: bool = self.replicas.get(group).is_some();
         runs_here.then(|| self.groups.id()).into_iter().chain(self.other_members(group)).collect()
     }
 
@@ -329,7 +321,7 @@ impl Router {
         let map = self.map.get();
         let members = map.groups.get(&group).into_iter().flat_map(|group| &group.members);
         let mut members: Vec<NodeId> = members.copied().filter(|node| *node != self.groups.id()).collect();
-        let leader = self.routes().leaders.get(&group).copied();
+        let leader = self.reported_leader(group);
         members.sort_by_cached_key(|node| {
             let avoidance = (self.peers.is_unresponsive(*node), self.peers.stopping_since(*node));
             (avoidance, Some(*node) != leader, self.runtime().random())
@@ -361,17 +353,26 @@ impl Router {
         }
     }
 
+    /// A local replica learns of a new leader before it is reported.
+    pub(super) fn leader(&self, group: GroupId) -> Option<NodeId> {
+        self.replicas.get(group).and_then(|it| it.last_known_leader()).or_else(|| self.reported_leader(group))
+    }
+
+    pub(super) fn reported_leader(&self, group: GroupId) -> Option<NodeId> {
+        lock(&self.routes).leaders.get(&group).copied()
+    }
+
     pub(super) fn set_leader(&self, group: GroupId, leader: Option<NodeId>) {
         match leader {
-            Some(leader) => self.routes().leaders.insert(group, leader),
-            None => self.routes().leaders.remove(&group),
+            Some(leader) => lock(&self.routes).leaders.insert(group, leader),
+            None => lock(&self.routes).leaders.remove(&group),
         };
     }
 
     /// Carries out a request on this node. Returns [`WriteError::Stopped`] if the group does not run here.
     pub(super) async fn execute(&self, target: Target, request: Request) -> Outcome {
         let Target { shard, owner: Owner { generation, group }, waits } = target;
-        let replica = || self.routes().replicas.get(&group).cloned().ok_or(WriteError::Stopped);
+        let replica = || self.replicas.get(group).ok_or(WriteError::Stopped);
         if waits {
             let replica: Replica = replica()?;
             let opened = replica.wait_for(move |shards| shards.has_opened(shard, generation).then_some(()));
@@ -397,29 +398,14 @@ impl Router {
             }
             Request::Index(known) => self.readable(replica()?.index(shard, known).await?),
             Request::Feed { after, waits } => self.readable(replica()?.page(shard, after, waits).await?),
-            Request::Freeze { to, version } => freeze(self, &replica()?, target, to, version).await,
-            Request::Export { offset, bytes_max } => {
-                serve_export(self, &replica()?, target, offset, bytes_max).await
-            }
-            Request::Leads(group) => Ok(Reply::Leads(self.leads(group).await)),
+            Request::Leads(group) => Ok(Reply::Leads(self.replicas.leads(group).await)),
             Request::Stopping(node) => {
                 self.peers.avoid(node).await;
                 Ok(Reply::Step(Ok(())))
             }
-            Request::TakeOver { old, new } => Ok(Reply::Step(take_over(self, &replica()?, old, new).await)),
-            Request::IsLeaving => Ok(Reply::IsLeaving(self.is_leaving.load(Ordering::Relaxed))),
             Request::Stages => replica()?.list_stages().await,
-            Request::Hold { backup, millis } => hold_deliveries(self, backup, millis).await,
-            Request::Release => Ok(Reply::Release(release(self))),
-            Request::Check { exporter, checksum } => check(self, target, exporter, checksum).await,
-            Request::Backup(request) => self.serve_backup(&replica()?, target, request).await,
+            request => self.handler.handle(self, target, request).await,
         }
-    }
-
-    /// Carries out a [`Request::Leads`].
-    pub(super) async fn leads(&self, group: GroupId) -> bool {
-        let Some(replica) = self.routes().replicas.get(&group).cloned() else { return false };
-        !replica.has_stopped() && replica.status().await.role == Role::Leader
     }
 
     /// Leaves a read to the other members if this replica can't restore the shard.

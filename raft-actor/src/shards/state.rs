@@ -12,7 +12,7 @@ pub(super) use self::{
     application::{Application, EncodedWrite, allowed_version, application},
     data_group::{Export, GroupCommand, Shards, Stage, Step, write_prefix},
     map::{FEW_GROUPS_MAX, GROUPS_MAX, MapCommand, MapMachine, needs_join_many},
-    replica::Replica,
+    replica::{LocalReplicas, Replica},
     shard::{Shard, index_in},
 };
 pub(crate) use self::{data_group::group_machine, map::SHARDS_MAX};

@@ -4,7 +4,10 @@
 //! decision, because release 9cbe1214 could not apply such an entry to the map. Instead, a node learns it
 //! from any group that has the version in force, or from any node that knows it.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use super::{
     requests::{Release, Reply, Request, Target},
@@ -19,10 +22,6 @@ use crate::{
 
 /// How often a node asks the others while the cluster uses an older version than its own.
 const ASK_EVERY: Duration = Duration::from_millis(250);
-
-/// After a start, writes of a new version wait for this many rounds. The first ones can miss nodes that are
-/// starting, too.
-const FIRST_ROUNDS: u32 = 3;
 
 /// The result of asking a node for its [`Release`].
 #[derive(Clone, Copy)]
@@ -39,27 +38,6 @@ impl Probe {
     }
 }
 
-impl Router {
-    pub(super) fn decided_version(&self) -> u32 {
-        self.routes().decided_version.max(1)
-    }
-
-    /// Returns whether a write should wait for a version, because its group may be about to put it in force.
-    pub(super) fn expects_version(&self, version: u32) -> bool {
-        let Release { allowed, decided, .. } = release(self);
-        version <= decided || version <= allowed && self.routes().version_rounds < FIRST_ROUNDS
-    }
-
-    /// Lets the data groups on this node use a version.
-    pub(super) fn decide(&self, version: u32) {
-        if version > self.decided_version() {
-            let mut routes = self.routes();
-            routes.decided_version = version;
-            routes.replicas.values().for_each(|replica| replica.set_cluster_version(version));
-        }
-    }
-}
-
 /// Raises the version of the cluster up to that of this node.
 pub(super) async fn follow_versions(router: Arc<Router>) {
     router.map.wait_for(|map| !map.shards.is_empty()).await;
@@ -68,7 +46,7 @@ pub(super) async fn follow_versions(router: Arc<Router>) {
         let Release { version, decided, .. } = release(&router);
         if decided < version {
             let nodes: Vec<NodeId> = agree_on_version(&router, version).await;
-            if nodes != logged && router.decided_version() < version {
+            if nodes != logged && router.replicas.decided_version() < version {
                 tracing::info!(node = %router.groups.id(), version, ?nodes, "a new version waits for nodes");
                 logged = nodes;
             }
@@ -80,7 +58,12 @@ pub(super) async fn follow_versions(router: Arc<Router>) {
 pub(super) fn release(router: &Router) -> Release {
     let (version, allowed): (u32, u32) =
         (router.application.version(), allowed_version(router.application, &router.config));
-    Release { build: router.application.build(), version, allowed, decided: router.decided_version() }
+    Release {
+        build: router.application.build(),
+        version,
+        allowed,
+        decided: router.replicas.decided_version(),
+    }
 }
 
 pub(super) async fn probe(router: &Router, node: NodeId) -> Probe {
@@ -98,9 +81,9 @@ async fn all_nodes(router: &Router) -> Vec<NodeId> {
 
 /// Asks all nodes for their versions. Returns those that do not allow `wanted`.
 async fn agree_on_version(router: &Router, wanted: u32) -> Vec<NodeId> {
-    let replicas = router.routes().replicas.clone();
+    let replicas = router.replicas.all();
     for replica in replicas.values() {
-        router.decide(replica.membership().await.version());
+        router.replicas.decide(replica.membership().await.version());
     }
     let nodes: Vec<NodeId> = all_nodes(router).await;
     let mut allowed: Vec<(u32, NodeId)> = Vec::new();
@@ -109,21 +92,21 @@ async fn agree_on_version(router: &Router, wanted: u32) -> Vec<NodeId> {
             allowed.push((1, node));
             continue;
         };
-        router.decide(release.decided);
+        router.replicas.decide(release.decided);
         allowed.push((release.allowed, node));
     }
     let lowest: u32 = allowed.iter().min().map_or(1, |(version, _)| *version);
     // The linearizable read shows that no node has joined without this one knowing it.
-    if lowest > router.decided_version()
+    if lowest > router.replicas.decided_version()
         && router.map_node.read(|_| ()).await.is_ok()
         && all_nodes(router).await == nodes
     {
-        router.decide(lowest);
+        router.replicas.decide(lowest);
     }
     // A replica that is still loading may have the version in force.
     let is_loading: bool = (router.map.get().groups.iter())
         .any(|(id, group)| group.members.contains(&router.groups.id()) && !replicas.contains_key(id));
-    let rounds: u32 = router.routes().version_rounds;
-    router.routes().version_rounds = rounds.saturating_add(u32::from(!is_loading));
+    let rounds: u32 = router.version_rounds.load(Ordering::Relaxed);
+    router.version_rounds.store(rounds.saturating_add(u32::from(!is_loading)), Ordering::Relaxed);
     allowed.into_iter().filter(|(version, _)| *version < wanted).map(|(_, node)| node).collect()
 }

@@ -9,7 +9,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -20,6 +20,7 @@ use crate::{
     node::AnyNode,
     runtime::{Affinity, sleep, timeout},
     shards::{
+        lock,
         requests::{Outcome, Reply, Request, Target, unreachable},
         routing::{RETRY_MAX, Router},
     },
@@ -79,15 +80,15 @@ impl Hold {
 
     /// Called before each piece of the backup. The first call waits until the deliveries are held.
     pub(crate) async fn extend(&self) -> Result<(), String> {
-        self.lease.lock().used = self.lease.router.runtime().now();
-        let has_begun = self.lease.lock().has_begun;
+        lock(&self.lease.state).used = self.lease.router.runtime().now();
+        let has_begun = lock(&self.lease.state).has_begun;
         if !has_begun {
             // While a group has no leader, the attempts of a backup must not hold the other groups.
             self.lease.reach_leaders(Duration::ZERO).await?;
             self.confirm().await?;
-            self.lease.lock().has_begun = true;
+            lock(&self.lease.state).has_begun = true;
         }
-        self.lease.lock().check()
+        lock(&self.lease.state).check()
     }
 
     /// Waits until the leaders of all groups have confirmed that the hold still lasts.
@@ -101,7 +102,7 @@ impl Lease {
     async fn keep(self: Arc<Self>, mut ended: oneshot::Receiver<()>) {
         let runtime = self.router.runtime();
         while timeout(runtime, RENEW_EVERY, &mut ended).await.is_none() {
-            let State { has_begun, is_unsupported, used, .. } = *self.lock();
+            let State { has_begun, is_unsupported, used, .. } = *lock(&self.state);
             let duration = if runtime.now().since(used) > IDLE_MAX { Duration::ZERO } else { self.duration };
             if is_unsupported || (has_begun && self.renew(duration).await.is_err()) {
                 break;
@@ -111,7 +112,7 @@ impl Lease {
     }
 
     async fn reach_leaders(&self, duration: Duration) -> Result<(), String> {
-        while !self.lock().is_unsupported && !self.renew(duration).await? {
+        while !lock(&self.state).is_unsupported && !self.renew(duration).await? {
             sleep(self.router.runtime(), RETRY_MAX).await;
         }
         Ok(())
@@ -119,13 +120,13 @@ impl Lease {
 
     /// Returns whether the backup can continue without a further response.
     async fn renew(&self, duration: Duration) -> Result<bool, String> {
-        self.lock().check()?;
+        lock(&self.state).check()?;
         if self.router.map_node.has_stopped() || self.router.peers.is_closed() {
             return Err("this node is stopping".to_owned());
         }
         let asked = self.router.runtime().now();
         let replies = self.ask_all(duration).await;
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         let led = BTreeSet::from_iter(replies.into_iter().flat_map(|(node, it)| state.record(node, it)));
         let groups = BTreeSet::from_iter(self.router.map.get().shards.iter().map(|it| it.group));
         state.led_at.extend(led.iter().map(|group| (*group, asked)));
@@ -143,17 +144,13 @@ impl Lease {
         let millis = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let (router, request) = (&self.router, Request::Hold { backup: self.backup, millis });
         // A dead follower must cost little time, but a busy leader must get enough.
-        let time = router.config.election_timeout_max.saturating_mul(self.lock().misses.saturating_add(1));
+        let time =
+            router.config.election_timeout_max.saturating_mul(lock(&self.state).misses.saturating_add(1));
         let ask = |node| {
             let sent = router.send_to_node(node, Target::NODE, request.clone());
             async move { (node, timeout(router.runtime(), time, sent).await) }
         };
         join_all(router.peers.others().into_iter().chain([router.groups.id()]).map(ask)).await
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // Only our own code runs under this lock, so the state is valid even if the lock is poisoned.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -193,8 +190,9 @@ impl State {
 pub(crate) async fn hold_deliveries(router: &Router, backup: u64, millis: u64) -> Outcome {
     let (now, duration) = (router.runtime().now(), Duration::from_millis(millis));
     let stamp = router.map_node.0.delivery_gate().hold(backup, now, now.after(duration));
-    let groups = Vec::from_iter(router.routes().replicas.keys().copied());
-    let leads = groups.into_iter().map(|group| async move { router.leads(group).await.then_some(group) });
+    let groups = Vec::from_iter(router.replicas.all().into_keys());
+    let leads =
+        groups.into_iter().map(|group| async move { router.replicas.leads(group).await.then_some(group) });
     let held: Held = (stamp, join_all(leads).await.into_iter().flatten().collect());
     Ok(Reply::Held(postcard::to_allocvec(&held).map_err(unreachable)?.into()))
 }

@@ -8,7 +8,7 @@ use std::{
     fs::File,
     io::{self, BufReader},
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -20,12 +20,13 @@ use crate::{
     error::WriteError,
     membership::Membership,
     node::{FirstState, Leading, creation::found_cluster},
-    runtime::{on_worker, sleep, until},
+    runtime::{Watch, on_worker, sleep, until},
     shards::{
+        lock,
         requests::{
             BackupRequest, Outcome, Owner, Reply, Request, Target, problem, unreachable, write_error,
         },
-        routing::{PartSize, Router},
+        routing::{Pace, PartSize, Router},
         state::{
             Application, MapCommand, MapError, MapMachine, Placement, SHARDS_MAX, ShardMap, allowed_version,
         },
@@ -43,6 +44,15 @@ pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(500);
 const ATTEMPTS_MAX: u32 = 20;
 
 type Reader = BackupReader<BufReader<File>>;
+
+/// What this node remembers for restores.
+#[derive(Default)]
+pub(crate) struct Restores {
+    /// The backup from which the cluster starts, if this node has it.
+    pub(crate) file: Watch<Option<PathBuf>>,
+    /// An operator sends a shard in many calls.
+    pace: Mutex<Option<Pace>>,
+}
 
 /// Checks that this build can restore all shards of a backup. Returns the first state of group 0.
 pub(crate) fn first_map(application: &'static dyn Application, config: &Config) -> FirstState {
@@ -72,12 +82,16 @@ fn check_shards(application: &dyn Application, file: &Path, version_allowed: u32
 }
 
 /// The task of the map's leader in a cluster that starts from a backup.
-pub(crate) async fn restore_cluster(router: Arc<Router>, leading: Leading<MapMachine>) {
+pub(crate) async fn restore_cluster(
+    router: Arc<Router>,
+    restores: Arc<Restores>,
+    leading: Leading<MapMachine>,
+) {
     router.map.wait_for(|map| !map.groups.is_empty()).await;
     let mut logged: Option<String> = None;
     while let Some(backup) = router.map.get().restores {
-        let result: Result<(), String> = match router.backup_file.get() {
-            Some(file) => restore_from(&router, file, backup).await,
+        let result: Result<(), String> = match restores.file.get() {
+            Some(file) => restore_from(&router, &restores, file, backup).await,
             None => Err("this node does not have the backup".to_owned()),
         };
         if let Err(reason) = result {
@@ -98,6 +112,7 @@ pub(crate) async fn restore_cluster(router: Arc<Router>, leading: Leading<MapMac
 /// See [`Groups::found_shards`](crate::Groups::found_shards).
 pub(crate) async fn found(
     router: &Router,
+    restores: &Restores,
     members: Option<Membership>,
     backup: Option<PathBuf>,
 ) -> Result<bool, String> {
@@ -109,7 +124,7 @@ pub(crate) async fn found(
         None => false,
     };
     if backup.is_some() {
-        router.backup_file.set(backup);
+        restores.file.set(backup);
     }
     Ok(is_new)
 }
@@ -127,7 +142,12 @@ async fn other_voter(router: &Router) -> Option<NodeId> {
 }
 
 /// Restores each shard that awaits a backup. Returns an error if the file is unusable.
-async fn restore_from(router: &Router, file: PathBuf, backup: u64) -> Result<(), String> {
+async fn restore_from(
+    router: &Router,
+    restores: &Restores,
+    file: PathBuf,
+    backup: u64,
+) -> Result<(), String> {
     let name: String = file.display().to_string();
     let unusable = |error: io::Error| format!("cannot read {name}: {error}");
     let stopped = || "the node has stopped".to_owned();
@@ -142,7 +162,7 @@ async fn restore_from(router: &Router, file: PathBuf, backup: u64) -> Result<(),
         (next, reader) = read.ok_or_else(stopped)?;
         let Some(saved) = next.map_err(unusable)? else { return Ok(()) };
         for attempt in 1..=ATTEMPTS_MAX {
-            let Err(error) = restore_shard(router, &saved).await else { break };
+            let Err(error) = restore_shard(router, restores, &saved).await else { break };
             if attempt == ATTEMPTS_MAX {
                 tracing::warn!(target: LOG_TARGET, shard = %saved.shard, %error, "cannot restore a shard; retrying later");
             }
@@ -151,17 +171,17 @@ async fn restore_from(router: &Router, file: PathBuf, backup: u64) -> Result<(),
     }
 }
 
-async fn restore_shard(router: &Router, saved: &SavedShard) -> Result<(), MapError> {
+async fn restore_shard(router: &Router, restores: &Restores, saved: &SavedShard) -> Result<(), MapError> {
     let Some(target) = awaiting(router, saved.shard).await? else { return Ok(()) };
     // Each initial member has allowed this version at its first start, so a quorum is enough to use it.
-    router.decide(saved.version.min(release(router).allowed));
+    router.replicas.decide(saved.version.min(release(router).allowed));
     // The log gets the result. If the replicas called the method, their states would depend on their
     // releases.
     let (application, data) = (router.application, saved.data.clone());
     let start = move || guarded(|| application.start_from_backup(&data));
     let started = on_worker(router.runtime(), "backup", start).await.ok_or(WriteError::Stopped)?;
     let saved: SavedShard = SavedShard { data: started.map_err(MapError::Refused)?.into(), ..*saved };
-    install(router, target, true, saved.data.clone()).await?;
+    install(router, restores, target, true, saved.data.clone()).await?;
     open(router, target, saved.version, saved.checksum()).await?;
     remove_mark(router, target).await
 }
@@ -183,18 +203,18 @@ pub(crate) async fn awaiting(router: &Router, shard: ShardId) -> Result<Option<T
 
 pub(crate) async fn install(
     router: &Router,
+    restores: &Restores,
     target: Target,
     is_start: bool,
     data: Bytes,
 ) -> Result<(), MapError> {
-    // An operator sends a shard in many calls.
     let mut size = PartSize::new(router);
-    size.pace = router.routes().install_pace.filter(|_| !is_start).unwrap_or(size.pace);
+    size.pace = lock(&restores.pace).filter(|_| !is_start).unwrap_or(size.pace);
     for (number, part) in size.split(data).enumerate() {
         let is_first: bool = is_start && number == 0;
         send_step(router, target, BackupRequest::Install { is_first, part }).await?;
     }
-    router.routes().install_pace = Some(size.pace);
+    *lock(&restores.pace) = Some(size.pace);
     Ok(())
 }
 

@@ -91,7 +91,7 @@ impl Migrations {
         tracing::warn!(target: LOG_TARGET, %shard, group = %to, "a group has lost this shard; continuing with an earlier copy");
         let own = Target { shard, owner: Owner { generation, group: holder }, waits: false };
         let ShardCopy { bytes, checksum } = download(&self.router, self.replica.id(), own, export).await?;
-        install(&self.router, target, true, bytes).await?;
+        install(&self.router, &self.restores, target, true, bytes).await?;
         open(&self.router, target, self.replica.membership().await.version(), checksum).await?;
         Ok(true)
     }

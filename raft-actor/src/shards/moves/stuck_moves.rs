@@ -2,11 +2,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Mutex,
     time::Duration,
 };
 
 use crate::{
-    shards::state::ShardMap,
+    shards::{lock, state::ShardMap},
     status::{Alarm, problems::ProblemKind},
     types::{GroupId, ShardId, Time},
 };
@@ -15,7 +16,7 @@ const STUCK_AFTER: Duration = Duration::from_secs(30);
 
 /// The groups that await shards. Every node keeps their times, so a new leader does not end an alarm.
 #[derive(Default)]
-pub(crate) struct Arrivals(BTreeMap<GroupId, Awaited>);
+pub(crate) struct Arrivals(Mutex<BTreeMap<GroupId, Awaited>>);
 
 #[derive(Default)]
 struct Awaited {
@@ -26,31 +27,33 @@ struct Awaited {
 }
 
 impl Arrivals {
-    pub(crate) fn follow(&mut self, map: &ShardMap, now: Time) {
-        let mut before = std::mem::take(&mut self.0);
+    pub(crate) fn follow(&self, map: &ShardMap, now: Time) {
+        let mut groups = lock(&self.0);
+        let mut before = std::mem::take(&mut *groups);
         for (shard, group) in map.placements().filter_map(|(shard, it)| Some((shard, it.moving_to?))) {
-            self.0.entry(group).or_default().shards.insert(shard);
+            groups.entry(group).or_default().shards.insert(shard);
         }
-        for (group, awaited) in &mut self.0 {
+        for (group, awaited) in &mut *groups {
             let lasting = before.remove(group).filter(|it| it.shards.is_subset(&awaited.shards));
             (awaited.since, awaited.error) = lasting.map_or((now, None), |it| (it.since, it.error));
         }
     }
 
     /// Called for each copied part. After an error, only an arrival counts, because each retry copies again.
-    pub(crate) fn note_progress(&mut self, group: GroupId, now: Time) {
-        if let Some(awaited) = self.0.get_mut(&group).filter(|it| it.error.is_none()) {
+    pub(crate) fn note_progress(&self, group: GroupId, now: Time) {
+        if let Some(awaited) = lock(&self.0).get_mut(&group).filter(|it| it.error.is_none()) {
             awaited.since = now;
         }
     }
 
-    pub(crate) fn note_error(&mut self, group: GroupId, error: &str) {
-        self.0.entry(group).and_modify(|awaited| awaited.error = Some(error.to_owned()));
+    pub(crate) fn note_error(&self, group: GroupId, error: &str) {
+        lock(&self.0).entry(group).and_modify(|awaited| awaited.error = Some(error.to_owned()));
     }
 
     /// Only the leader of a group reports it, because it pulls the shards, and knows the cause.
     pub(crate) fn alarms(&self, now: Time, leads: impl Fn(&GroupId) -> bool) -> Vec<Alarm> {
-        let stuck = self.0.iter().filter(|(group, it)| now.since(it.since) >= STUCK_AFTER && leads(group));
+        let groups = lock(&self.0);
+        let stuck = groups.iter().filter(|(group, it)| now.since(it.since) >= STUCK_AFTER && leads(group));
         Vec::from_iter(stuck.map(|(group, Awaited { error, .. })| {
             ProblemKind::MoveStuck.alarm(format!(
                 "No shard has arrived in group {group} for over {STUCK_AFTER:?}, and a moving shard can be \

@@ -3,20 +3,26 @@
 //! During a rolling upgrade, the members of the previous group can write different snapshots of one shard,
 //! and the members of the next group may not read all of them. So the leader looks for a copy that suits all.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use tokio::sync::OnceCell;
 
+use super::stuck_moves::Arrivals;
 use crate::{
     compat::shards::{exporters_for_legacy, legacy_node},
     error::{ReadError, WriteError},
     membership::Membership,
-    runtime::{BoxFuture, on_worker, timeout},
+    runtime::{on_worker, timeout},
     shards::{
+        lock,
         requests::{Outcome, Reply, Request, Target, write_error},
-        routing::{Router, ShardCopy, WAIT_MAX, download, export, part_of},
-        state::{GroupCommand, Replica, Step},
+        routing::{Addressee, Router, ShardCopy, WAIT_MAX, download, export, part_of},
+        state::{GroupCommand, Step},
         versions::{Probe, probe, release},
     },
     state_machine::guarded,
@@ -28,7 +34,10 @@ type Verdict = Result<(), String>;
 
 /// The verdicts of this node, by shard, generation and checksum. A trial can take longer than
 /// `request_timeout`, so the leader's next attempt must find its result.
-pub(crate) type Trials = BTreeMap<(ShardId, u64, u32), Arc<OnceCell<Verdict>>>;
+#[derive(Default)]
+pub(crate) struct Trials(Mutex<BTreeMap<TrialKey, Arc<OnceCell<Verdict>>>>);
+
+type TrialKey = (ShardId, u64, u32);
 
 /// One attempt of a leader to fetch a shard.
 pub(crate) struct Transfer<'a> {
@@ -96,12 +105,12 @@ impl<'a> Transfer<'a> {
 
     /// Returns a copy that a quorum can restore, if possible one to which no member objects. A member that
     /// can't restore it [keeps running without the shard](super::unreadable).
-    pub(crate) async fn fetch(&self) -> Result<ShardCopy, String> {
+    pub(crate) async fn fetch(&self, arrivals: &Arrivals) -> Result<ShardCopy, String> {
         let mut for_quorum: Option<ShardCopy> = None;
         let mut problems: Vec<String> = Vec::new();
         let export = |offset, bytes_max| {
             if offset > 0 {
-                self.router.note_progress(self.to);
+                arrivals.note_progress(self.to, self.router.runtime().now());
             }
             export(offset, bytes_max)
         };
@@ -159,22 +168,10 @@ impl<'a> Transfer<'a> {
     }
 }
 
-impl Router {
-    /// Called when a part of a shard has reached `group`.
-    pub(crate) fn note_progress(&self, group: GroupId) {
-        self.routes().arrivals.note_progress(group, self.runtime().now());
-    }
-}
-
 /// Carries out a [`Request::Freeze`], unless the snapshot of the shard would not restore its state. A
 /// frozen shard could neither move nor accept the write that repairs it.
-pub(crate) async fn freeze(
-    router: &Router,
-    replica: &Replica,
-    Target { shard, owner, .. }: Target,
-    to: GroupId,
-    version: u32,
-) -> Outcome {
+pub(crate) async fn freeze(at: &Addressee<'_>, to: GroupId, version: u32) -> Outcome {
+    let &Addressee { router, ref replica, target: Target { shard, owner, .. } } = at;
     // Waiting for a leader would delay the shards that come from other groups.
     let leader: NodeId = replica.status().await.leader.ok_or(WriteError::NotLeader { leader: None })?;
     // The trial must see all acknowledged writes. A follower that lags leaves it to another member.
@@ -193,30 +190,31 @@ pub(crate) async fn freeze(
     replica.write(GroupCommand::Step(shard, owner.generation, Step::Freeze { to, version })).await
 }
 
-/// Carries out a [`Request::Check`]. The future is boxed because it can carry out further requests.
-pub(crate) fn check(
-    router: &Router,
-    source: Target,
-    exporter: NodeId,
-    checksum: u32,
-) -> BoxFuture<'_, Outcome> {
-    let key: (ShardId, u64, u32) = (source.shard, source.owner.generation, checksum);
-    let trial: Arc<OnceCell<Verdict>> = {
-        let trials: &mut Trials = &mut router.routes().trials;
-        trials.retain(|(shard, generation, _), _| *shard != key.0 || *generation >= key.1);
-        trials.entry(key).or_default().clone()
-    };
-    let run = move || async move {
-        match download(router, exporter, source, export).await {
-            Ok(copy) if copy.checksum == checksum => Ok(try_restore(router, copy.bytes).await),
-            Ok(_) => Err(format!("node {exporter} has sent another copy")),
-            Err(reason) => Err(reason),
-        }
-    };
-    Box::pin(async move {
+impl Trials {
+    /// Carries out a [`Request::Check`].
+    pub(crate) async fn check(
+        &self,
+        router: &Router,
+        source: Target,
+        exporter: NodeId,
+        checksum: u32,
+    ) -> Outcome {
+        let key: TrialKey = (source.shard, source.owner.generation, checksum);
+        let trial: Arc<OnceCell<Verdict>> = {
+            let mut trials = lock(&self.0);
+            trials.retain(|(shard, generation, _), _| *shard != key.0 || *generation >= key.1);
+            trials.entry(key).or_default().clone()
+        };
+        let run = move || async move {
+            match download(router, exporter, source, export).await {
+                Ok(copy) if copy.checksum == checksum => Ok(try_restore(router, copy.bytes).await),
+                Ok(_) => Err(format!("node {exporter} has sent another copy")),
+                Err(reason) => Err(reason),
+            }
+        };
         let verdict: Result<&Verdict, String> = trial.get_or_try_init(run).await;
         Ok(Reply::Step(verdict.map_err(|reason| WriteError::Rejected { reason })?.clone()))
-    })
+    }
 }
 
 async fn try_restore(router: &Router, bytes: Bytes) -> Verdict {
@@ -225,17 +223,12 @@ async fn try_restore(router: &Router, bytes: Bytes) -> Verdict {
     on_worker(router.runtime(), "check of a shard", trial).await.ok_or("the node has stopped")?
 }
 
-pub(crate) async fn serve_export(
-    router: &Router,
-    replica: &Replica,
-    source: Target,
-    offset: u64,
-    bytes_max: u64,
-) -> Outcome {
+pub(crate) async fn serve_export(at: &Addressee<'_>, offset: u64, bytes_max: u64) -> Outcome {
+    let &Addressee { router, ref replica, target: source } = at;
     let export = replica.wait_for(move |shards| shards.export(source.shard, source.owner.generation));
     // This replica may not have applied the freeze yet. If it lags, another member sends the shard.
     let wait_max: Duration = if offset == 0 { WAIT_MAX } else { router.config.request_timeout };
     let export = timeout(router.runtime(), wait_max, export).await;
     let export = export.unwrap_or(Err(ReadError::TimedOut)).map_err(write_error)?;
-    part_of(router, replica, export, offset, bytes_max).await
+    part_of(at, export, offset, bytes_max).await
 }

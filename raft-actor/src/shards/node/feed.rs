@@ -200,8 +200,7 @@ fn deliver_all(router: Arc<Router>, delivery: Arc<Delivery>) -> BoxFuture<'stati
     Box::pin(async move {
         let (mut tasks, mut running) = (FuturesUnordered::new(), BTreeSet::new());
         while !router.map_node.has_stopped() {
-            let replicas = router.routes().replicas.clone();
-            for (group, replica) in replicas {
+            for (group, replica) in router.replicas.all() {
                 if !replica.has_stopped() && running.insert(group) {
                     tasks.push(delivery.clone().run(&replica).map(move |()| group));
                 }

@@ -5,14 +5,14 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, Mutex},
 };
 
 use crate::{
     node::Consistency,
     runtime::{Backoff, sleep},
     shards::{
-        Error, RETRY_MAX, RETRY_MIN,
+        Error, RETRY_MAX, RETRY_MIN, lock,
         requests::{BackupRequest, CopyInfo, Outcome, Owner, Reply, Request, Target},
         routing::Router,
         state::{GroupState, Placement, Replica, ShardMap, Stage},
@@ -39,23 +39,32 @@ pub(crate) enum Absence {
 
 /// What a replica knows about the shards of its group. Those that are present have no entry.
 #[derive(Clone, Default, PartialEq)]
-pub(crate) struct Absences(BTreeMap<ShardId, Absence>);
+struct Absences(BTreeMap<ShardId, Absence>);
 
-impl Absences {
-    pub(crate) fn unchecked(map: &ShardMap, group: GroupId) -> Absences {
-        Absences(owned(map, group).map(|(shard, _)| (shard, Absence::Unchecked)).collect())
+/// The [`Absences`] of each replica that has started on this node.
+#[derive(Default)]
+pub(crate) struct MissingShards(Mutex<BTreeMap<GroupId, Absences>>);
+
+impl MissingShards {
+    pub(crate) fn mark_unchecked(&self, map: &ShardMap, group: GroupId) {
+        let absences = Absences(owned(map, group).map(|(shard, _)| (shard, Absence::Unchecked)).collect());
+        lock(&self.0).insert(group, absences);
     }
 
     pub(crate) fn add_to(&self, evidence: &mut Evidence, group: GroupId) {
-        for (&shard, absence) in &self.0 {
+        let groups = lock(&self.0);
+        let Some(absences) = groups.get(&group) else { return };
+        for (&shard, absence) in &absences.0 {
             match absence {
                 Absence::Lost(_) => evidence.missing_shards.insert(shard),
                 _ => evidence.unconfirmed_shards.entry(group).or_default().insert(shard),
             };
         }
-        evidence.alarms.extend(self.alarms());
+        evidence.alarms.extend(absences.alarms());
     }
+}
 
+impl Absences {
     fn alarms(&self) -> impl Iterator<Item = Alarm> {
         let [mut lost, mut unknown]: [BTreeMap<GroupId, BTreeSet<ShardId>>; 2] = Default::default();
         for (&shard, &absence) in &self.0 {
@@ -99,11 +108,11 @@ fn owned(map: &ShardMap, group: GroupId) -> impl Iterator<Item = (ShardId, Place
 }
 
 /// Keeps the [`Absences`] of a replica current.
-pub(crate) async fn watch(router: Arc<Router>, replica: Replica) {
+pub(crate) async fn watch(router: Arc<Router>, missing: Arc<MissingShards>, replica: Replica) {
     let (group, mut backoff) = (replica.group(), Backoff::new(RETRY_MIN, RETRY_MAX));
     loop {
         let map = router.map.get();
-        if check(&router, &replica, &map).await.is_ok_and(|is_complete| is_complete) {
+        if check(&router, &missing, &replica, &map).await.is_ok_and(|is_complete| is_complete) {
             backoff.reset();
             let has_changed = |(shard, it): (ShardId, Placement)| map.placement(shard) != Ok(it);
             router.map.wait_for(|new| owned(new, group).any(has_changed)).await;
@@ -114,10 +123,15 @@ pub(crate) async fn watch(router: Arc<Router>, replica: Replica) {
 }
 
 /// Returns whether all shards are present.
-async fn check(router: &Router, replica: &Replica, map: &ShardMap) -> Result<bool, Error> {
+async fn check(
+    router: &Router,
+    missing: &MissingShards,
+    replica: &Replica,
+    map: &ShardMap,
+) -> Result<bool, Error> {
     let group = replica.group();
     let stages = replica.read(|shards| shards.stages()).await?;
-    let previous = router.routes().absences.get(&group).cloned().unwrap_or_default();
+    let previous = lock(&missing.0).get(&group).cloned().unwrap_or_default();
     let (mut absences, mut has_failed) = (Absences::default(), false);
     for (shard, placement) in owned(map, group) {
         match stages.get(&shard) {
@@ -139,7 +153,7 @@ async fn check(router: &Router, replica: &Replica, map: &ShardMap) -> Result<boo
         absences.alarms().for_each(|alarm| tracing::error!(target: LOG_TARGET, "{}", alarm.message));
     }
     let is_complete = absences.0.is_empty() && !has_failed;
-    router.routes().absences.insert(group, absences);
+    lock(&missing.0).insert(group, absences);
     Ok(is_complete)
 }
 

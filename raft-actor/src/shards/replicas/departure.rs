@@ -4,7 +4,13 @@
 //! Nodes that stop together need mutual exclusion. Each one raises a flag, and then asks the others for
 //! theirs, so at least one of two sees the other. The one with the higher id lowers its flag, and waits.
 
-use std::{collections::BTreeSet, convert::Infallible, pin::pin, sync::atomic::Ordering, time::Duration};
+use std::{
+    collections::BTreeSet,
+    convert::Infallible,
+    pin::pin,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 
@@ -47,8 +53,8 @@ struct Wait {
 }
 
 /// Waits until the requests between this node and the others have ended, and prevents new ones.
-pub(crate) async fn prepare_stop(router: &Router) {
-    await_successors(router).await;
+pub(crate) async fn prepare_stop(router: &Router, is_leaving: &AtomicBool) {
+    await_successors(router, is_leaving).await;
     announce_stop(router).await;
     timeout(router.runtime(), router.config.election_timeout_max, router.peers.close()).await;
 }
@@ -88,19 +94,19 @@ async fn is_applying(router: &Router) -> bool {
     false
 }
 
-pub(crate) async fn await_successors(router: &Router) {
-    router.is_leaving.store(true, Ordering::Relaxed);
-    if router.config.voters > 0 && !keeps_quorums(router).await {
+pub(crate) async fn await_successors(router: &Router, is_leaving: &AtomicBool) {
+    is_leaving.store(true, Ordering::Relaxed);
+    if router.config.voters > 0 && !keeps_quorums(router, is_leaving).await {
         tracing::error!(target: LOG_TARGET,
             node = %router.groups.id(),
             "this node stops, although a group needs it for its quorum; keep its files"
         );
     }
-    router.is_leaving.store(true, Ordering::Relaxed);
+    is_leaving.store(true, Ordering::Relaxed);
 }
 
 /// Waits as long as that helps. Returns false if it has found a group that can't do without this node.
-async fn keeps_quorums(router: &Router) -> bool {
+async fn keeps_quorums(router: &Router, is_leaving: &AtomicBool) -> bool {
     let (id, mut wait, mut others) = (router.groups.id(), None::<Wait>, Others::default());
     while !router.map_node.has_stopped() {
         let (status, map) = (router.map_node.status().await, router.map.get());
@@ -114,7 +120,7 @@ async fn keeps_quorums(router: &Router) -> bool {
         ask(router, nodes, &mut others).await;
         let Others { silent, leaving, .. } = &others;
         let mut absent: BTreeSet<NodeId> = silent | leaving;
-        let replicas = router.routes().replicas.clone();
+        let replicas = router.replicas.all();
         let mut groups = join_all(replicas.values().map(|replica| replica.membership())).await;
         let has_quorum = |members: &Membership| members.has_quorum(|node| !silent.contains(&node));
         // Once this node waits, only a timeout ends that. A silent node may just be restarting.
@@ -122,7 +128,7 @@ async fn keeps_quorums(router: &Router) -> bool {
         let endangered = Vec::from_iter(groups.iter().filter(|it| needs(it, id, &absent)));
         let earlier = BTreeSet::from_iter(silent.iter().chain(leaving.range(..id)).copied());
         let yields = endangered.iter().any(|it| needs(it, id, &earlier));
-        if router.is_leaving.swap(!yields, Ordering::Relaxed) && endangered.is_empty() {
+        if is_leaving.swap(!yields, Ordering::Relaxed) && endangered.is_empty() {
             return groups.iter().all(|it| it.has_quorum(|node| node != id));
         }
         let can_help = |node: &NodeId| *node != id && (wait.is_some() || !absent.contains(node));

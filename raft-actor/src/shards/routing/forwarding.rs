@@ -39,7 +39,7 @@ impl Router {
         match self.forward(node, target, Request::Command { since, command }).await? {
             Ok(Reply::Undecodable(reason)) => Ok(Err(unusable(reason))),
             Err(WriteError::LEGACY_REPLY) => {
-                check_legacy_write(since, self.decided_version())?;
+                check_legacy_write(since, self.replicas.decided_version())?;
                 self.forward(node, target, Request::Write(write)).await
             }
             outcome => Ok(outcome),
@@ -119,7 +119,7 @@ impl Router {
     }
 
     fn encode_reply(&self, encoding: Encoding, group: GroupId, outcome: Outcome) -> Option<Bytes> {
-        let leader: Option<NodeId> = self.routes().leader(group);
+        let leader: Option<NodeId> = self.leader(group);
         let reply = |outcome: Outcome| self.application.encode_reply(encoding, (leader, outcome));
         let is_write: bool = matches!(outcome, Ok(Reply::Output(_)));
         let reason = match reply(outcome) {

@@ -7,13 +7,13 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 
-use super::{Router, WAIT_MAX};
+use super::{Addressee, Router, WAIT_MAX};
 use crate::{
     error::WriteError,
     runtime::{on_worker, timeout},
     shards::{
         requests::{Outcome, Reply, Request, Target},
-        state::{Export, Replica},
+        state::Export,
     },
     types::{NodeId, Time},
 };
@@ -98,13 +98,8 @@ pub(crate) async fn download(
     }
 }
 
-pub(crate) async fn part_of(
-    router: &Router,
-    replica: &Replica,
-    export: Arc<Export>,
-    offset: u64,
-    bytes_max: u64,
-) -> Outcome {
+pub(crate) async fn part_of(at: &Addressee<'_>, export: Arc<Export>, offset: u64, bytes_max: u64) -> Outcome {
+    let Addressee { router, replica, .. } = at;
     let written = on_worker(router.runtime(), "export of a shard", move || export.bytes()).await;
     let written = written.ok_or(WriteError::Stopped)?;
     if written.is_err() {

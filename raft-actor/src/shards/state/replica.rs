@@ -1,6 +1,6 @@
-//! The handle to this node's replica of a data group.
+//! The handles to this node's replicas of the data groups.
 
-use std::{any::Any, ops::Deref};
+use std::{any::Any, collections::BTreeMap, ops::Deref, sync::Mutex};
 
 use super::{
     application::Application,
@@ -8,11 +8,14 @@ use super::{
 };
 use crate::{
     error::ReadError,
-    node::{Consistency, Node, Untyped},
+    node::{AnyNode, Consistency, Node, Untyped},
     sessions::SessionCommand,
-    shards::requests::{Input, Outcome, Reply, unreachable, write_error},
+    shards::{
+        lock,
+        requests::{Input, Outcome, Reply, unreachable, write_error},
+    },
     state_machine::Page,
-    types::{LogIndex, ShardId, Term},
+    types::{GroupId, LogIndex, Role, ShardId, Term},
 };
 
 /// Replaces the methods of [`Node`] that need the type of the state machine.
@@ -96,6 +99,56 @@ impl Replica {
     pub(crate) async fn report_snapshot_error(&self) {
         if self.status().await.snapshot_error.is_none() {
             let _ = self.snapshot().await;
+        }
+    }
+}
+
+/// The data groups that run on this node.
+#[derive(Default)]
+pub(crate) struct LocalReplicas(Mutex<Running>);
+
+#[derive(Default)]
+struct Running {
+    replicas: BTreeMap<GroupId, Replica>,
+    /// The version of the cluster, or 0 until this node knows one above 1.
+    decided_version: u32,
+}
+
+impl LocalReplicas {
+    pub(crate) fn get(&self, group: GroupId) -> Option<Replica> {
+        lock(&self.0).replicas.get(&group).cloned()
+    }
+
+    pub(crate) fn all(&self) -> BTreeMap<GroupId, Replica> {
+        lock(&self.0).replicas.clone()
+    }
+
+    pub(crate) fn insert(&self, group: GroupId, replica: Replica) {
+        // Under this lock, the replica can't miss a new version.
+        let mut running = lock(&self.0);
+        replica.set_cluster_version(running.decided_version);
+        running.replicas.insert(group, replica);
+    }
+
+    pub(crate) fn remove(&self, group: GroupId) {
+        lock(&self.0).replicas.remove(&group);
+    }
+
+    pub(crate) async fn leads(&self, group: GroupId) -> bool {
+        let Some(replica) = self.get(group) else { return false };
+        !replica.has_stopped() && replica.status().await.role == Role::Leader
+    }
+
+    pub(crate) fn decided_version(&self) -> u32 {
+        lock(&self.0).decided_version.max(1)
+    }
+
+    /// Lets the data groups on this node use a version.
+    pub(crate) fn decide(&self, version: u32) {
+        let mut running = lock(&self.0);
+        if version > running.decided_version.max(1) {
+            running.decided_version = version;
+            running.replicas.values().for_each(|replica| replica.set_cluster_version(version));
         }
     }
 }
