@@ -57,7 +57,9 @@ impl Migrations {
                 Err(error) => {
                     self.arrivals.note_error(self.replica.group(), &error);
                     if logged.replace(error.clone()).as_ref() != Some(&error) {
-                        tracing::warn!(target: LOG_TARGET, %error, "cannot update the shards of this group; retrying");
+                        tracing::warn!(
+                            target: LOG_TARGET, %error, "cannot update the shards of this group; retrying"
+                        );
                     }
                     self.leading.sleep(backoff.next(self.router.runtime().random())).await;
                 }
@@ -240,7 +242,9 @@ impl Migrations {
             self.arrivals.note_progress(self.replica.group(), self.router.runtime().now());
         }
         self.step(shard, generation, Step::Open { checksum }).await?;
-        tracing::info!(target: LOG_TARGET, %shard, from = %source.owner.group, bytes = bytes.len(), "a shard has arrived");
+        tracing::info!(
+            target: LOG_TARGET, %shard, from = %source.owner.group, bytes = bytes.len(), "a shard has arrived"
+        );
         Ok(())
     }
 

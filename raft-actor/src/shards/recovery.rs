@@ -160,7 +160,9 @@ pub(super) fn give_up_group(router: &Router, group: GroupId) -> BoxFuture<'_, Re
             }
         }
         router.map_node.write(MapCommand::GiveUp { group, targets }).await?.map_err(MapError::Refused)?;
-        tracing::warn!(target: LOG_TARGET, %group, "a group was given up; its shards await their data from a backup");
+        tracing::warn!(
+            target: LOG_TARGET, %group, "a group was given up; its shards await their data from a backup"
+        );
         Ok(())
     })
 }

@@ -173,7 +173,10 @@ impl State {
                 return leads;
             }
             Some(Err(error)) if error.is_unknown_request() && !self.is_unsupported => {
-                tracing::warn!(target: LOG_TARGET, %node, "backups can lose events between shards until a node is upgraded");
+                tracing::warn!(
+                    target: LOG_TARGET, %node,
+                    "backups can lose events between shards until a node is upgraded"
+                );
                 self.is_unsupported = true;
             }
             _ => {}

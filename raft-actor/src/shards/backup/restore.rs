@@ -96,8 +96,8 @@ pub(crate) async fn restore_cluster(
         };
         if let Err(reason) = result {
             if logged.replace(reason.clone()).as_ref() != Some(&reason) {
-                tracing::error!(target: LOG_TARGET,
-                    ?reason,
+                tracing::error!(
+                    target: LOG_TARGET, ?reason,
                     "the restore can't continue here; if no node continues it, run `raftctl init --restore`"
                 );
             }
@@ -164,7 +164,9 @@ async fn restore_from(
         for attempt in 1..=ATTEMPTS_MAX {
             let Err(error) = restore_shard(router, restores, &saved).await else { break };
             if attempt == ATTEMPTS_MAX {
-                tracing::warn!(target: LOG_TARGET, shard = %saved.shard, %error, "cannot restore a shard; retrying later");
+                tracing::warn!(
+                    target: LOG_TARGET, shard = %saved.shard, %error, "cannot restore a shard; retrying later"
+                );
             }
             sleep(router.runtime(), RETRY_AFTER).await;
         }
@@ -225,7 +227,9 @@ pub(crate) async fn open(
     checksum: u32,
 ) -> Result<(), MapError> {
     send_step(router, target, BackupRequest::Open { checksum, version }).await?;
-    tracing::info!(target: LOG_TARGET, shard = %target.shard, group = %target.owner.group, "a shard was restored");
+    tracing::info!(
+        target: LOG_TARGET, shard = %target.shard, group = %target.owner.group, "a shard was restored"
+    );
     Ok(())
 }
 

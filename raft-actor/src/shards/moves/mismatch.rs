@@ -40,7 +40,10 @@ impl Migrations {
                 Stage::Serving if is_outdated && is_owner => self.adopt(shard, generation, placement).await?,
                 // This copy would still fire deadlines and deliver events.
                 Stage::Serving if is_outdated => {
-                    tracing::warn!(target: LOG_TARGET, %shard, "this group has lost the departure of a shard; freezing its copy");
+                    tracing::warn!(
+                        target: LOG_TARGET, %shard,
+                        "this group has lost the departure of a shard; freezing its copy"
+                    );
                     let to = placement.group;
                     self.step(shard, generation, Step::Freeze { to, version: u32::MAX }).await?;
                     *stage = Stage::Frozen { to };
@@ -66,7 +69,10 @@ impl Migrations {
     /// The shard has left and returned in the lost entries. Clients may already have written to the old copy,
     /// so it becomes the current one.
     async fn adopt(&self, shard: ShardId, generation: u64, placement: Placement) -> Result<(), Error> {
-        tracing::warn!(target: LOG_TARGET, %shard, "this group has lost moves of a shard; continuing with its earlier copy");
+        tracing::warn!(
+            target: LOG_TARGET, %shard,
+            "this group has lost moves of a shard; continuing with its earlier copy"
+        );
         let floor = counter_floor(LogIndex(0), self.router.runtime().unix_time()).0;
         for next in generation + 1..=placement.generation {
             self.step(shard, next, Step::Keep { floor }).await?;
@@ -76,7 +82,10 @@ impl Migrations {
 
     async fn repeat_move(&self, shard: ShardId, placement: Placement, to: GroupId) -> Result<(), Error> {
         if is_current(&self.router, shard, placement).await? {
-            tracing::warn!(target: LOG_TARGET, %shard, group = %to, "the shard map has lost a move of this shard; repeating it");
+            tracing::warn!(
+                target: LOG_TARGET, %shard, group = %to,
+                "the shard map has lost a move of this shard; repeating it"
+            );
             self.router.map_node.write(MapCommand::Change(MapChange::Move { shard, to })).await??;
         }
         Ok(())
@@ -88,7 +97,10 @@ impl Migrations {
         let holder = self.replica.group();
         let Some(target) = lost(&self.router, shard, Some(holder)).await? else { return Ok(false) };
         let to = target.owner.group;
-        tracing::warn!(target: LOG_TARGET, %shard, group = %to, "a group has lost this shard; continuing with an earlier copy");
+        tracing::warn!(
+            target: LOG_TARGET, %shard, group = %to,
+            "a group has lost this shard; continuing with an earlier copy"
+        );
         let own = Target { shard, owner: Owner { generation, group: holder }, waits: false };
         let ShardCopy { bytes, checksum } = download(&self.router, self.replica.id(), own, export).await?;
         install(&self.router, &self.restores, target, true, bytes).await?;

@@ -97,8 +97,8 @@ async fn is_applying(router: &Router) -> bool {
 pub(crate) async fn await_successors(router: &Router, is_leaving: &AtomicBool) {
     is_leaving.store(true, Ordering::Relaxed);
     if router.config.voters > 0 && !keeps_quorums(router, is_leaving).await {
-        tracing::error!(target: LOG_TARGET,
-            node = %router.groups.id(),
+        tracing::error!(
+            target: LOG_TARGET, node = %router.groups.id(),
             "this node stops, although a group needs it for its quorum; keep its files"
         );
     }
@@ -139,8 +139,8 @@ async fn keeps_quorums(router: &Router, is_leaving: &AtomicBool) -> bool {
         absent.retain(|node| endangered.iter().any(|it| it.is_voter(*node)));
         let now = router.runtime().now();
         let wait = wait.get_or_insert_with(|| {
-            tracing::warn!(target: LOG_TARGET,
-                node = %id, ?absent, groups = endangered.len(),
+            tracing::warn!(
+                target: LOG_TARGET, node = %id, ?absent, groups = endangered.len(),
                 "this node stops once a spare has the replicas of the absent nodes, because its groups \
                  would lose their quorum"
             );

@@ -48,7 +48,9 @@ pub(crate) async fn allow_repairs(router: Arc<Router>) {
                     "does not repair node {node} yet, because group {group} has no leader and may need its \
                      volume"
                 );
-                tracing::warn!(target: LOG_TARGET, node = %router.groups.id(), "self-repair: this node {action}");
+                tracing::warn!(
+                    target: LOG_TARGET, node = %router.groups.id(), "self-repair: this node {action}"
+                );
                 router.map_node.publish_self_repair(action);
             }
         }

@@ -51,7 +51,10 @@ pub(crate) async fn lead_successions(router: Arc<Router>) {
                     break;
                 }
                 if moves.peek().is_none() {
-                    tracing::warn!(target: LOG_TARGET, %group, %old, %new, reason, "no group moves to the successor; retrying");
+                    tracing::warn!(
+                        target: LOG_TARGET, %group, %old, %new, reason,
+                        "no group moves to the successor; retrying"
+                    );
                     is_stuck = successors.values().all(|it| *it == new);
                 }
             }

@@ -60,7 +60,10 @@ impl Router {
             return Ok(Err(WriteError::Unknown));
         }
         let (leader, outcome) = self.application.decode_reply(&reply).map_err(|error| {
-            tracing::warn!(target: LOG_TARGET, peer = %node, reason = ?error.to_string(), "cannot decode the reply for a shard");
+            tracing::warn!(
+                target: LOG_TARGET, peer = %node, reason = ?error.to_string(),
+                "cannot decode the reply for a shard"
+            );
             WriteError::Unknown
         })?;
         self.set_leader(target.owner.group, leader);
