@@ -42,7 +42,14 @@ impl Handler for Components {
             Request::TakeOver { old, new } => Ok(Reply::Step(take_over(router, &replica()?, old, new).await)),
             Request::IsLeaving => Ok(Reply::IsLeaving(self.lifecycle.is_leaving.load(Ordering::Relaxed))),
             Request::Release => Ok(Reply::Release(release(router))),
-            _ => unreachable!("`Router::execute` carries out the other requests"),
+            Request::Write(_)
+            | Request::Command { .. }
+            | Request::Query(..)
+            | Request::Index(_)
+            | Request::Feed { .. }
+            | Request::Leads(_)
+            | Request::Stopping(_)
+            | Request::Stages => unreachable!("`Router::execute` carries out this request"),
         }
     }
 }

@@ -26,8 +26,8 @@ use crate::{
 /// Users' log filters name this target.
 const LOG_TARGET: &str = "raft_actor::shards::restore";
 
-/// Returns where a shard must be restored if it is [`missing`]. If its own group is
-/// unavailable, it does not count as missing, so that a caller can send all shards of a backup.
+/// Returns where a shard must be restored if it is [`missing`]. If its own group is unavailable, it does not
+/// count as missing, so that a caller can send all shards of a backup.
 ///
 /// The data comes from the group `holder`, or else from a backup. Only one source gets a target, so that
 /// two can't open different generations: the latest copy, or a backup if no copy is left.

@@ -39,7 +39,7 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 type Held = (u64, Vec<GroupId>);
 
 /// Dropping it releases the deliveries.
-pub(crate) struct Hold {
+pub(super) struct Hold {
     lease: Arc<Lease>,
     _end: oneshot::Sender<()>,
 }
@@ -70,7 +70,7 @@ struct State {
 }
 
 impl Hold {
-    pub(crate) fn start(router: &Arc<Router>, backup: u64, duration: Duration, is_required: bool) -> Hold {
+    pub(super) fn start(router: &Arc<Router>, backup: u64, duration: Duration, is_required: bool) -> Hold {
         let state = Mutex::new(State { is_required, used: router.runtime().now(), ..State::default() });
         let lease = Arc::new(Lease { router: router.clone(), backup, duration, state });
         let (_end, ended) = oneshot::channel();
@@ -79,7 +79,7 @@ impl Hold {
     }
 
     /// Called before each piece of the backup. The first call waits until the deliveries are held.
-    pub(crate) async fn extend(&self) -> Result<(), String> {
+    pub(super) async fn extend(&self) -> Result<(), String> {
         lock(&self.lease.state).used = self.lease.router.runtime().now();
         let has_begun = lock(&self.lease.state).has_begun;
         if !has_begun {
@@ -92,7 +92,7 @@ impl Hold {
     }
 
     /// Waits until the leaders of all groups have confirmed that the hold still lasts.
-    pub(crate) async fn confirm(&self) -> Result<(), String> {
+    pub(super) async fn confirm(&self) -> Result<(), String> {
         self.lease.reach_leaders(self.lease.duration).await
     }
 }

@@ -233,11 +233,8 @@ pub(crate) async fn open(
     Ok(())
 }
 
-pub(crate) async fn remove_mark(
-    router: &Router,
-    Target { shard, owner, .. }: Target,
-) -> Result<(), MapError> {
-    let restored = MapCommand::Restored { shard, generation: owner.generation };
+pub(crate) async fn remove_mark(router: &Router, target: Target) -> Result<(), MapError> {
+    let restored = MapCommand::Restored { shard: target.shard, generation: target.owner.generation };
     router.map_node.write(restored).await?.map_err(MapError::Refused)
 }
 

@@ -26,7 +26,7 @@ const LOG_TARGET: &str = "raft_actor::shards::mismatch";
 
 impl Migrations {
     /// `stages` must come from a linearizable read that has begun after the node got `map`.
-    pub(crate) async fn resolve_mismatches(
+    pub(super) async fn resolve_mismatches(
         &self,
         map: &ShardMap,
         stages: &mut BTreeMap<ShardId, (u64, Stage)>,
@@ -93,7 +93,7 @@ impl Migrations {
 
     /// Restores a missing shard from this group's frozen copy, if no group has a later one. Returns whether
     /// it has done so.
-    pub(crate) async fn offer_copy(&self, shard: ShardId, generation: u64) -> Result<bool, Error> {
+    pub(super) async fn offer_copy(&self, shard: ShardId, generation: u64) -> Result<bool, Error> {
         let holder = self.replica.group();
         let Some(target) = lost(&self.router, shard, Some(holder)).await? else { return Ok(false) };
         let to = target.owner.group;

@@ -40,13 +40,13 @@ impl Arrivals {
     }
 
     /// Called for each copied part. After an error, only an arrival counts, because each retry copies again.
-    pub(crate) fn note_progress(&self, group: GroupId, now: Time) {
+    pub(super) fn note_progress(&self, group: GroupId, now: Time) {
         if let Some(awaited) = lock(&self.0).get_mut(&group).filter(|it| it.error.is_none()) {
             awaited.since = now;
         }
     }
 
-    pub(crate) fn note_error(&self, group: GroupId, error: &str) {
+    pub(super) fn note_error(&self, group: GroupId, error: &str) {
         lock(&self.0).entry(group).and_modify(|awaited| awaited.error = Some(error.to_owned()));
     }
 

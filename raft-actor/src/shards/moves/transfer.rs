@@ -40,7 +40,7 @@ pub(crate) struct Trials(Mutex<BTreeMap<TrialKey, Arc<OnceCell<Verdict>>>>);
 type TrialKey = (ShardId, u64, u32);
 
 /// One attempt of a leader to fetch a shard.
-pub(crate) struct Transfer<'a> {
+pub(super) struct Transfer<'a> {
     router: &'a Router,
     source: Target,
     to: GroupId,
@@ -53,7 +53,7 @@ pub(crate) struct Transfer<'a> {
 
 impl<'a> Transfer<'a> {
     /// Freezes the shard for the group `to`. From then on, the shard is unavailable.
-    pub(crate) async fn begin(
+    pub(super) async fn begin(
         router: &'a Router,
         source: Target,
         to: GroupId,
@@ -105,7 +105,7 @@ impl<'a> Transfer<'a> {
 
     /// Returns a copy that a quorum can restore, if possible one to which no member objects. A member that
     /// can't restore it [keeps running without the shard](super::unreadable).
-    pub(crate) async fn fetch(&self, arrivals: &Arrivals) -> Result<ShardCopy, String> {
+    pub(super) async fn fetch(&self, arrivals: &Arrivals) -> Result<ShardCopy, String> {
         let mut for_quorum: Option<ShardCopy> = None;
         let mut problems: Vec<String> = Vec::new();
         let export = |offset, bytes_max| {

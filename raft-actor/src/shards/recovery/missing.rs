@@ -29,7 +29,7 @@ const NAMED_MAX: usize = 8;
 
 /// Why a shard counts as unavailable although its group works.
 #[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Absence {
+pub(super) enum Absence {
     Unchecked,
     /// The trail of its moves ends at this group, which has no copy.
     Lost(Owner),
@@ -159,7 +159,7 @@ async fn check(
 
 /// Follows the moves of a shard from its placement on. Returns `None` if a group has the shard, or if the
 /// placement is outdated.
-pub(crate) async fn search(
+pub(super) async fn search(
     router: &Router,
     map: &ShardMap,
     shard: ShardId,
@@ -188,7 +188,7 @@ pub(crate) async fn search(
 }
 
 /// Returns the latest copy of a shard that any group has.
-pub(crate) async fn latest_copy(
+pub(super) async fn latest_copy(
     router: &Router,
     map: &ShardMap,
     shard: ShardId,
@@ -212,7 +212,7 @@ pub(crate) async fn latest_copy(
 }
 
 /// Asks a group for this generation of a shard, or a later one.
-pub(crate) async fn look(router: &Router, shard: ShardId, owner: Owner) -> Outcome {
+pub(super) async fn look(router: &Router, shard: ShardId, owner: Owner) -> Outcome {
     let take = BackupRequest::Take { backup: 0, consistency: Consistency::Linearizable };
     router.send_to_group(Target { shard, owner, waits: false }, Request::Backup(take)).await
 }

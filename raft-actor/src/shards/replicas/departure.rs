@@ -94,7 +94,7 @@ async fn is_applying(router: &Router) -> bool {
     false
 }
 
-pub(crate) async fn await_successors(router: &Router, is_leaving: &AtomicBool) {
+pub(super) async fn await_successors(router: &Router, is_leaving: &AtomicBool) {
     is_leaving.store(true, Ordering::Relaxed);
     if router.config.voters > 0 && !keeps_quorums(router, is_leaving).await {
         tracing::error!(

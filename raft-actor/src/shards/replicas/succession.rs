@@ -81,7 +81,7 @@ fn responds(leader: &Status, node: NodeId) -> bool {
 }
 
 /// How long a succession may make no progress. This allows for elections, and for the start of a replica.
-pub(crate) fn succession_timeout(router: &Router) -> Duration {
+pub(super) fn succession_timeout(router: &Router) -> Duration {
     router.config.election_timeout_max.saturating_mul(10)
 }
 

@@ -27,7 +27,7 @@ const LOG_TARGET: &str = "raft_actor::shards::forwarding";
 /// Sending requests.
 impl Router {
     /// Sends a write as the application encodes it for the log, so that any of its releases can read it.
-    pub(crate) async fn forward_write(
+    pub(super) async fn forward_write(
         &self,
         node: NodeId,
         target: Target,
@@ -136,7 +136,7 @@ impl Router {
 
     /// Carries out a [`Request::Command`]. It never fails with `Malformed`, which the sender would take for
     /// the reply of release 9cbe1214.
-    pub(crate) async fn write_encoded(
+    pub(super) async fn write_encoded(
         &self,
         replica: &Replica,
         target: Target,

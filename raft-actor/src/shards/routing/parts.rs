@@ -46,7 +46,7 @@ impl<'a> PartSize<'a> {
     }
 
     /// Call this when the previous part has arrived.
-    pub(crate) fn next_bytes(&mut self) -> u64 {
+    pub(super) fn next_bytes(&mut self) -> u64 {
         let now = self.router.runtime().now();
         if let Some(took) = self.began.replace(now).map(|began| now.since(began)) {
             self.pace.quickest = self.pace.quickest.min(took);

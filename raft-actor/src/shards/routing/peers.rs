@@ -33,7 +33,7 @@ const AVOID_MAX: Duration = Duration::from_secs(10);
 const CHECK_EVERY: Duration = Duration::from_millis(2);
 
 /// The maximum size of a reply. A larger one would delay the heartbeats behind it.
-pub(crate) const REPLY_BYTES_MAX: usize = 8 << 20;
+pub(super) const REPLY_BYTES_MAX: usize = 8 << 20;
 
 /// A request is at most this much larger than its command.
 const HEADER_BYTES_MAX: u64 = 256;
@@ -96,7 +96,7 @@ impl Received {
 type SharedLink = Arc<tokio::sync::Mutex<Option<Box<dyn PeerLink>>>>;
 
 impl Peers {
-    pub(crate) fn new(groups: Groups, config: &Config) -> Peers {
+    pub(super) fn new(groups: Groups, config: &Config) -> Peers {
         let largest: u64 = config.command_bytes_max.saturating_add(HEADER_BYTES_MAX);
         let shares: Arc<Shares> =
             Shares::new(config.pending_writes_max, config.pending_write_bytes_max, largest);
@@ -119,14 +119,14 @@ impl Peers {
     }
 
     /// Reserves memory for a request or a reply.
-    pub(crate) fn reserve(&self, group: GroupId, body: &Bytes) -> Result<Permit, WriteError> {
+    pub(super) fn reserve(&self, group: GroupId, body: &Bytes) -> Result<Permit, WriteError> {
         let mut state = lock(&self.state);
         let permits: &Permits = state.permits.entry(group).or_insert_with(|| self.shares.add(group));
         permits.try_acquire(body.len() as u64).ok_or(WriteError::Overloaded)
     }
 
     /// Returns the allowance for the result of one request from `node`, until the reply is sent.
-    pub(crate) fn allowance_for(&self, node: NodeId) -> Allowance {
+    pub(super) fn allowance_for(&self, node: NodeId) -> Allowance {
         lock(&self.state).results.entry(node).or_insert_with(|| Allowance::new(self.result_bytes_max)).share()
     }
 
@@ -151,7 +151,7 @@ impl Peers {
         lock(&self.state).silent_since.get(&node).is_some_and(|since| now.since(*since) > duration)
     }
 
-    pub(crate) fn stopping_since(&self, node: NodeId) -> Option<Time> {
+    pub(super) fn stopping_since(&self, node: NodeId) -> Option<Time> {
         let now = self.groups.runtime().now();
         let mut state = lock(&self.state);
         state.stopping_since.retain(|_, since| now.since(*since) < AVOID_MAX);
@@ -160,7 +160,7 @@ impl Peers {
 
     /// Makes new requests prefer other nodes to one that stops, and waits until the present requests to it
     /// have ended. They would otherwise end with its connection, with an unknown outcome.
-    pub(crate) async fn avoid(&self, node: NodeId) {
+    pub(super) async fn avoid(&self, node: NodeId) {
         let runtime = self.groups.runtime();
         lock(&self.state).stopping_since.insert(node, runtime.now());
         let mut requests: Vec<(NodeId, u64)> =
@@ -191,7 +191,7 @@ impl Peers {
 
     /// Sends a request once, and returns the reply. The node has not received the request if the error is
     /// anything but [`WriteError::Unknown`].
-    pub(crate) async fn request(&self, to: NodeId, group: GroupId, body: Bytes) -> Result<Bytes, WriteError> {
+    pub(super) async fn request(&self, to: NodeId, group: GroupId, body: Bytes) -> Result<Bytes, WriteError> {
         let _permit = self.reserve(group, &body)?;
         let runtime = self.groups.runtime();
         // The id is random, so that a reply to an earlier run of this process matches no request.
@@ -211,13 +211,13 @@ impl Peers {
         reply.flatten().and_then(Result::ok).ok_or(WriteError::Unknown)
     }
 
-    pub(crate) async fn reply(&self, to: NodeId, reply: ShardMessage) {
+    pub(super) async fn reply(&self, to: NodeId, reply: ShardMessage) {
         // If the reply is lost, the other node reports an unknown outcome.
         let _ = self.send(to, Message::ShardReply(reply)).await;
     }
 
     /// Passes a reply to the task that waits for it. Returns the message if it is a new request.
-    pub(crate) fn receive(&self, envelope: Envelope) -> Option<ShardMessage> {
+    pub(super) fn receive(&self, envelope: Envelope) -> Option<ShardMessage> {
         let mut state = lock(&self.state);
         if envelope.identity.genesis != state.nodes.genesis() || !state.nodes.contains(envelope.from) {
             return None;

@@ -197,7 +197,7 @@ pub(crate) enum MapCommand {
 }
 
 /// Returns why a group can't join a full map. The nodes of all releases parse this text.
-pub(crate) fn too_many_groups(groups_max: u32) -> String {
+pub(super) fn too_many_groups(groups_max: u32) -> String {
     format!("the cluster has the maximum of {groups_max} groups; remove one first")
 }
 
@@ -461,7 +461,7 @@ impl Placement {
     }
 
     /// Returns the group that has the shard after the move in progress, if there is one.
-    pub(crate) fn destination(&self) -> GroupId {
+    pub(super) fn destination(&self) -> GroupId {
         self.moving_to.unwrap_or(self.group)
     }
 }
@@ -471,11 +471,11 @@ impl Placement {
 mod text_only {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    pub(crate) fn serialize<T: Serialize, S: Serializer>(value: &T, output: S) -> Result<S::Ok, S::Error> {
+    pub(super) fn serialize<T: Serialize, S: Serializer>(value: &T, output: S) -> Result<S::Ok, S::Error> {
         if output.is_human_readable() { value.serialize(output) } else { output.serialize_unit() }
     }
 
-    pub(crate) fn deserialize<'de, T, D>(input: D) -> Result<T, D::Error>
+    pub(super) fn deserialize<'de, T, D>(input: D) -> Result<T, D::Error>
     where
         T: Deserialize<'de> + Default,
         D: Deserializer<'de>,

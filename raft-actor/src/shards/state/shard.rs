@@ -19,7 +19,7 @@ pub(crate) struct Shard<S> {
     /// The number of entries that the shard has applied, in all its groups.
     pub(crate) index: LogIndex,
     /// How many of the last entries only had deadlines, since the last command or the arrival in this group.
-    pub(crate) idle_entries: u64,
+    pub(super) idle_entries: u64,
     /// The time of the shard at the moment when its group had the time `group_time`. Both advance at the same
     /// speed while the group serves the shard.
     time: ClusterTime,
@@ -29,7 +29,7 @@ pub(crate) struct Shard<S> {
 impl<S: Sharded> Shard<S> {
     /// Applies an entry of the group. An entry without a command only advances the time, and has no output.
     /// `encoded` has the bytes of the command.
-    pub(crate) fn apply(
+    pub(super) fn apply(
         &mut self,
         generation: u64,
         at: Position,
@@ -45,34 +45,34 @@ impl<S: Sharded> Shard<S> {
         Ok(single.output)
     }
 
-    pub(crate) fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
+    pub(super) fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
         (self.index, self.idle_entries) = (self.index.max(LogIndex(floor)), 0);
         self.machine.raise_counters(floor)
     }
 
     /// Adds the time that has passed in the group.
-    pub(crate) fn advance(&mut self, group_time: ClusterTime) {
+    pub(super) fn advance(&mut self, group_time: ClusterTime) {
         self.time = self.time_at(group_time);
         self.group_time = group_time;
     }
 
     /// Converts a time of the group to that of the shard.
-    pub(crate) fn time_at(&self, group_time: ClusterTime) -> ClusterTime {
+    pub(super) fn time_at(&self, group_time: ClusterTime) -> ClusterTime {
         self.time.after(group_time.since(self.group_time))
     }
 
     /// Continues the time of the shard in a new group.
-    pub(crate) fn opened_at(self, group_time: ClusterTime) -> Shard<S> {
+    pub(super) fn opened_at(self, group_time: ClusterTime) -> Shard<S> {
         Shard { group_time, ..self }
     }
 
     /// Returns the next deadline of the shard, converted to the time of its group.
-    pub(crate) fn next_deadline(&self) -> Option<ClusterTime> {
+    pub(super) fn next_deadline(&self) -> Option<ClusterTime> {
         Some(self.group_time.after(self.machine.next_deadline()?.since(self.time)))
     }
 
     /// Does the same, but also returns times before the shard's last entry, which show the age of a backlog.
-    pub(crate) fn original_deadline(&self) -> Option<ClusterTime> {
+    pub(super) fn original_deadline(&self) -> Option<ClusterTime> {
         let overdue_ms = self.time.0.saturating_sub(self.machine.next_deadline()?.0);
         Some(ClusterTime(self.next_deadline()?.0.saturating_sub(overdue_ms)))
     }
@@ -82,7 +82,7 @@ impl<S: Sharded> Shard<S> {
     }
 
     /// Returns a snapshot that includes the time which has passed in the group since the shard's last entry.
-    pub(crate) fn snapshot_at(&mut self, now: ClusterTime) -> Result<SnapshotView, StateMachineError> {
+    pub(super) fn snapshot_at(&mut self, now: ClusterTime) -> Result<SnapshotView, StateMachineError> {
         let missing = "a sharded state machine needs snapshots; implement `snapshot` and `restore`";
         let machine = self.machine.snapshot()?.ok_or(missing)?;
         let head = (self.index, self.time_at(now), now.max(self.group_time));
@@ -110,7 +110,7 @@ impl<S: Sharded> Shard<S> {
     }
 
     /// Checks that the application accepts a snapshot, and can restore it.
-    pub(crate) fn check_snapshot(bytes: &[u8]) -> Result<(), StateMachineError> {
+    pub(super) fn check_snapshot(bytes: &[u8]) -> Result<(), StateMachineError> {
         let (_, mut rest) = postcard::take_from_bytes::<(LogIndex, ClusterTime, ClusterTime)>(bytes)?;
         Sessions::<S>::check_snapshot(&mut rest)?;
         Shard::<S>::restore(bytes).map(drop)
@@ -132,13 +132,13 @@ pub(crate) fn index_in(bytes: &[u8]) -> Option<LogIndex> {
 }
 
 /// Writes a snapshot into memory.
-pub(crate) fn to_bytes(view: SnapshotView) -> io::Result<Vec<u8>> {
+pub(super) fn to_bytes(view: SnapshotView) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     view(&mut bytes)?;
     Ok(bytes)
 }
 
-pub(crate) enum Applied<O> {
+pub(super) enum Applied<O> {
     Output(O),
     Skipped { is_in_session: bool },
 }
