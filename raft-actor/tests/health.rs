@@ -219,7 +219,7 @@ fn a_follower_that_lacks_one_entry_for_long_has_stalled() {
 
 #[test]
 fn evidence_survives_a_format_without_field_names() {
-    simulate(|runtime| async move {
+    simulate(1, |runtime| async move {
         let mut all = Vec::from_iter(evidence(&start(runtime, 3).await).await.into_values());
         all[0].layout = Some(ShardLayout::default());
         all[1].notices.insert("name".to_owned(), "message".to_owned());
