@@ -24,53 +24,37 @@
 //! no harm, so a new leader can finish the work of the previous one. Each move increases the *generation* of
 //! the shard, and groups ignore commands for earlier generations.
 
-mod application;
 mod backup;
-mod balance;
 mod client;
+mod components;
 mod concurrent;
-mod copies;
-mod data_group;
-mod departure;
-mod empty_nodes;
 #[cfg(test)]
 mod encodings;
 mod extension;
-mod feed;
-mod forwarding;
-mod hold;
-mod keys;
-mod map;
-mod migration;
-mod mismatch;
-mod missing;
+mod moves;
 mod node;
-mod part_size;
-mod peers;
-mod removal;
-mod repair;
-mod replica;
+mod recovery;
 mod replicas;
 mod requests;
-mod restore;
 mod routing;
-mod shard;
-mod stuck_moves;
-mod succession;
-mod transfer;
-mod unreadable;
+mod state;
 pub(crate) mod versions;
+
+use std::{
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use crc_fast::CrcAlgorithm;
 use serde::{Serialize, de::DeserializeOwned};
 
+pub(crate) use self::state::{SHARDS_MAX, group_machine};
 pub use self::{
     backup::ShardedBackup,
     client::ShardClient,
-    map::{DataGroup, GroupState, MapChange, MapError, Placement, ShardMap},
     node::{ShardedNode, ShardedNodeBuilder},
+    state::{DataGroup, GroupState, MapChange, MapError, Placement, ShardMap},
 };
-pub(crate) use self::{data_group::group_machine, map::SHARDS_MAX};
 use crate::{
     error::{ReadError, WriteError},
     state_machine::{BatchStateMachine, Codec, Queries, SerdeMachine, StateMachine},
@@ -79,6 +63,12 @@ use crate::{
 
 /// The Raft group that holds the [`ShardMap`]. Every node is a member of it, as a voter or as a learner.
 pub const MAP_GROUP: GroupId = GroupId(0);
+
+/// The limits for the delay after a step of a move or a recovery has failed.
+const RETRY_MIN: Duration = Duration::from_millis(50);
+const RETRY_MAX: Duration = Duration::from_secs(1);
+
+type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// A state machine that can be divided into shards. [`Default`] creates an empty shard.
 ///
@@ -153,4 +143,9 @@ pub fn shard_of_query<S: Sharded>(query: &S::Query, shards: u32) -> Result<Shard
                   or the header raft-shard";
     let key = S::query_key(query).ok_or_else(|| ReadError::Rejected { reason: reason.to_owned() })?;
     Ok(shard_of(key.as_ref(), shards))
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // Only our own code runs under these locks, so the state is valid even if a lock is poisoned.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -5,20 +5,23 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use super::{MAP_GROUP, ShardMap, routing::Router};
 use crate::{
     groups::Groups,
     node::{AnyNode, Responses},
     runtime::{on_worker, sleep},
+    shards::{MAP_GROUP, routing::Router, state::ShardMap},
     status::{Evidence, Status, missing::Method},
     storage::GroupStorage,
     types::{GroupId, NodeId, Role},
 };
 
+/// Users' log filters name this target.
+const LOG_TARGET: &str = "raft_actor::shards::empty_nodes";
+
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
 /// Returns false if the storage can't tell.
-pub(super) async fn lacks_data_groups(groups: &Groups, storage: Arc<dyn GroupStorage>) -> bool {
+pub(crate) async fn lacks_data_groups(groups: &Groups, storage: Arc<dyn GroupStorage>) -> bool {
     let missing = groups.missing().clone();
     let stored = move || {
         // A storage that protects replicas may need to read its files for this.
@@ -32,7 +35,7 @@ pub(super) async fn lacks_data_groups(groups: &Groups, storage: Arc<dyn GroupSto
 }
 
 /// The task of the map's leader.
-pub(super) async fn allow_repairs(router: Arc<Router>) {
+pub(crate) async fn allow_repairs(router: Arc<Router>) {
     let mut reported: BTreeSet<NodeId> = BTreeSet::new();
     loop {
         sleep(router.runtime(), CHECK_EVERY).await;
@@ -54,7 +57,9 @@ pub(super) async fn allow_repairs(router: Arc<Router>) {
                      volume{}",
                     others.describe_errors()
                 );
-                tracing::warn!(node = %router.groups.id(), "self-repair: this node {action}");
+                tracing::warn!(
+                    target: LOG_TARGET, node = %router.groups.id(), "self-repair: this node {action}"
+                );
                 router.map_node.publish_self_repair(action);
             }
         }

@@ -8,79 +8,37 @@ use std::{any::Any, marker::PhantomData};
 use bytes::Bytes;
 
 use super::{
-    Sharded,
     data_group::{AnyShards, GroupCommand, Shards},
-    requests::{Reply, Request},
-    routing::{Outcome, Target},
     shard::Shard,
 };
 use crate::{
+    config::Config,
     error::{StartError, WriteError},
     node::{ImpairmentWatch, Node, NodeBuilder, Untyped, downcast},
     runtime::BoxFuture,
     sessions::{SessionCommand, Sessions},
+    shards::{
+        Sharded,
+        requests::{Input, OWN_TYPES, Outcome, Output, Reply, Request, Target},
+    },
     state_machine::{
         BatchStateMachine, Encoding, StateMachineError, build_of, check_decodable, encode, encode_or_explain,
     },
     types::{LogId, LogIndex, NodeId, ShardId, Term},
 };
 
-const OWN_TYPES: &str = "a node handles only the types of its application";
-
-/// A command or a query.
-pub(super) struct Input(Box<dyn CloneAny>);
-
-trait CloneAny: Any + Send {
-    fn clone_box(&self) -> Box<dyn CloneAny>;
-}
-
-impl<T: Any + Clone + Send> CloneAny for T {
-    fn clone_box(&self) -> Box<dyn CloneAny> {
-        Box::new(self.clone())
-    }
-}
-
-impl Clone for Input {
-    fn clone(&self) -> Input {
-        Input((*self.0).clone_box())
-    }
-}
-
-impl Input {
-    pub(super) fn new<T: Any + Clone + Send>(value: T) -> Input {
-        Input(Box::new(value))
-    }
-
-    pub(super) fn take<T: Any>(self) -> T {
-        Output(self.0).take()
-    }
-}
-
-/// The output of a command, or the answer to a query.
-pub(super) struct Output(Box<dyn Any + Send>);
-
-impl Output {
-    pub(super) fn new<T: Any + Send>(value: T) -> Output {
-        Output(Box::new(value))
-    }
-
-    pub(super) fn take<T: Any>(self) -> T {
-        *self.0.downcast().expect(OWN_TYPES)
-    }
-}
-
-pub(super) struct EncodedWrite {
+pub(crate) struct EncodedWrite {
     /// The write in the encoding of the log.
-    pub(super) command: Bytes,
+    pub(crate) command: Bytes,
     /// The version that has introduced it.
-    pub(super) since: u32,
-    pub(super) write: SessionCommand<Input>,
+    pub(crate) since: u32,
+    pub(crate) write: SessionCommand<Input>,
 }
 
 /// The reply of another node, with the leader of the group as that node knows it.
 type Replied = (Option<NodeId>, Outcome);
 
-pub(super) trait Application: Send + Sync {
+pub(crate) trait Application: Send + Sync {
     fn encoding(&self) -> Encoding;
     /// The newest version that this build can apply.
     fn version(&self) -> u32;
@@ -124,7 +82,13 @@ pub(super) trait Application: Send + Sync {
     fn decode_reply(&self, bytes: &[u8]) -> Result<Replied, StateMachineError>;
 }
 
-pub(super) fn application<S: Sharded>() -> &'static dyn Application {
+/// Returns the newest version that a node can apply, limited by `version_max`.
+pub(crate) fn allowed_version(application: &dyn Application, config: &Config) -> u32 {
+    let version: u32 = application.version();
+    if config.version_max == 0 { version } else { version.min(config.version_max) }
+}
+
+pub(crate) fn application<S: Sharded>() -> &'static dyn Application {
     const { &Typed::<S>(PhantomData) }
 }
 

@@ -2,18 +2,21 @@
 
 use std::sync::Arc;
 
-use super::MAP_GROUP;
 use crate::{
     error::StartError,
     groups::Groups,
     node::{Responses, Survey},
     runtime::on_worker,
+    shards::MAP_GROUP,
     storage::{GroupStorage, StorageError},
     types::GroupId,
 };
 
+/// Users' log filters name this target.
+const LOG_TARGET: &str = "raft_actor::shards::repair";
+
 /// Returns the problem that it has repaired. `error` is that of the start.
-pub(super) async fn repair(
+pub(crate) async fn repair(
     groups: &Groups,
     storage: Arc<dyn GroupStorage>,
     survey: Survey,
@@ -39,6 +42,6 @@ pub(super) async fn repair(
     {
         return Err(StorageError::Waiting(format!("{problem}: {error}")).into());
     }
-    tracing::warn!(%group, "self-repair: repaired the files, because {problem}");
+    tracing::warn!(target: LOG_TARGET, %group, "self-repair: repaired the files, because {problem}");
     Ok(problem)
 }

@@ -1,5 +1,5 @@
 //! Brings a data group and the shard map back in line after one of them has lost committed entries, as in a
-//! recovery from a survivor. Until then, a shard can be [missing](super::missing).
+//! recovery from a survivor. Until then, a shard can be [missing](crate::shards::recovery::missing).
 //!
 //! The map records a generation only after a group has opened it, and a group freezes a shard only after the
 //! map has recorded the move. So a group that serves an older generation than the map has lost entries. So
@@ -7,17 +7,22 @@
 
 use std::collections::BTreeMap;
 
-use super::{
-    data_group::{Owner, Stage, Step},
-    map::{MapChange, MapCommand, Placement, ShardMap},
-    migration::{Error, Migrations},
-    routing::Target,
-    transfer::{ShardCopy, export},
-};
+use super::Migrations;
 use crate::{
     node::counter_floor,
+    shards::{
+        Error,
+        backup::{install, open},
+        recovery::{is_current, lost},
+        requests::{Owner, Target},
+        routing::{ShardCopy, download, export},
+        state::{MapChange, MapCommand, Placement, ShardMap, Stage, Step},
+    },
     types::{GroupId, LogIndex, ShardId},
 };
+
+/// Users' log filters name this target.
+const LOG_TARGET: &str = "raft_actor::shards::mismatch";
 
 impl Migrations {
     /// `stages` must come from a linearizable read that has begun after the node got `map`.
@@ -35,7 +40,10 @@ impl Migrations {
                 Stage::Serving if is_outdated && is_owner => self.adopt(shard, generation, placement).await?,
                 // This copy would still fire deadlines and deliver events.
                 Stage::Serving if is_outdated => {
-                    tracing::warn!(%shard, "this group has lost the departure of a shard; freezing its copy");
+                    tracing::warn!(
+                        target: LOG_TARGET, %shard,
+                        "this group has lost the departure of a shard; freezing its copy"
+                    );
                     let to = placement.group;
                     self.step(shard, generation, Step::Freeze { to, version: u32::MAX }).await?;
                     *stage = Stage::Frozen { to };
@@ -61,7 +69,10 @@ impl Migrations {
     /// The shard has left and returned in the lost entries. Clients may already have written to the old copy,
     /// so it becomes the current one.
     async fn adopt(&self, shard: ShardId, generation: u64, placement: Placement) -> Result<(), Error> {
-        tracing::warn!(%shard, "this group has lost moves of a shard; continuing with its earlier copy");
+        tracing::warn!(
+            target: LOG_TARGET, %shard,
+            "this group has lost moves of a shard; continuing with its earlier copy"
+        );
         let floor = counter_floor(LogIndex(0), self.router.runtime().unix_time()).0;
         for next in generation + 1..=placement.generation {
             self.step(shard, next, Step::Keep { floor }).await?;
@@ -70,8 +81,11 @@ impl Migrations {
     }
 
     async fn repeat_move(&self, shard: ShardId, placement: Placement, to: GroupId) -> Result<(), Error> {
-        if self.router.is_current(shard, placement).await? {
-            tracing::warn!(%shard, group = %to, "the shard map has lost a move of this shard; repeating it");
+        if is_current(&self.router, shard, placement).await? {
+            tracing::warn!(
+                target: LOG_TARGET, %shard, group = %to,
+                "the shard map has lost a move of this shard; repeating it"
+            );
             self.router.map_node.write(MapCommand::Change(MapChange::Move { shard, to })).await??;
         }
         Ok(())
@@ -81,13 +95,16 @@ impl Migrations {
     /// it has done so.
     pub(super) async fn offer_copy(&self, shard: ShardId, generation: u64) -> Result<bool, Error> {
         let holder = self.replica.group();
-        let Some(target) = self.router.lost(shard, Some(holder)).await? else { return Ok(false) };
+        let Some(target) = lost(&self.router, shard, Some(holder)).await? else { return Ok(false) };
         let to = target.owner.group;
-        tracing::warn!(%shard, group = %to, "a group has lost this shard; continuing with an earlier copy");
+        tracing::warn!(
+            target: LOG_TARGET, %shard, group = %to,
+            "a group has lost this shard; continuing with an earlier copy"
+        );
         let own = Target { shard, owner: Owner { generation, group: holder }, waits: false };
-        let ShardCopy { bytes, checksum } = self.router.download(self.replica.id(), own, export).await?;
-        self.router.install(target, true, bytes).await?;
-        self.router.open(target, self.replica.membership().await.version(), checksum).await?;
+        let ShardCopy { bytes, checksum } = download(&self.router, self.replica.id(), own, export).await?;
+        install(&self.router, &self.restores, target, true, bytes).await?;
+        open(&self.router, target, self.replica.membership().await.version(), checksum).await?;
         Ok(true)
     }
 }

@@ -5,22 +5,23 @@ use std::{any::Any, collections::BTreeSet, future::pending, sync::Arc, time::Dur
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{
-    Sharded, ShardedNode,
-    application::{Application, Input},
-    data_group::GroupCommand,
-    replica::Replica,
-    requests::{Reply, Request},
-    routing::{Outcome, RETRY_MAX, Router, read_error, write_error},
-    shard_of_query,
-};
+use super::ShardedNode;
 use crate::{
     error::{ReadError, WriteError},
-    node::feed::FeedHistory,
-    node::{AnyNode, Consistency, Delivery, FeedEvent, FeedReader, Fetch, Node, Outboxes, Untyped},
+    node::{
+        AnyNode, Consistency, Delivery, FeedEvent, FeedReader, Fetch, Node, Outboxes, Untyped,
+        feed::FeedHistory,
+    },
     runtime::{BoxFuture, Runtime as _, sleep, timeout},
     sessions::{SessionCommand, built_in::BuiltIn},
-    state_machine::{FeedView, Page, StateMachineError},
+    shards::{
+        Sharded,
+        requests::{Input, Outcome, Reply, Request, read_error},
+        routing::{RETRY_MAX, Router},
+        shard_of_query,
+        state::{Application, GroupCommand},
+    },
+    state_machine::{FeedView, StateMachineError},
     types::{LogIndex, ShardId, Term},
 };
 
@@ -45,7 +46,7 @@ impl<S: Sharded> ShardedNode<S> {
         let mut index = None;
         loop {
             // The index is older than the answer, so no change falls between them.
-            index = Some(self.0.next_index(shard, index).await?);
+            index = Some(next_index(&self.0, shard, index).await?);
             let query = query.clone();
             let answer = self.query_in(shard, Consistency::Linearizable, query).await?;
             if let Some(seen) = look(answer) {
@@ -156,69 +157,12 @@ fn fetch_from(router: Arc<Router>, shard: ShardId) -> Fetch {
     Box::new(move |after, waits| {
         let router = router.clone();
         Box::pin(async move {
-            match router.poll(shard, Request::Feed { after, waits }).await? {
+            match poll(&router, shard, Request::Feed { after, waits }).await? {
                 Reply::Feed(page) => page.map_err(|reason| ReadError::Rejected { reason }),
                 _ => Err(ReadError::TimedOut),
             }
         })
     })
-}
-
-impl Router {
-    /// Waits until the index of a shard differs from `known`.
-    fn next_index(
-        &self,
-        shard: ShardId,
-        known: Option<LogIndex>,
-    ) -> BoxFuture<'_, Result<LogIndex, ReadError>> {
-        Box::pin(async move {
-            loop {
-                match self.poll(shard, Request::Index(known)).await? {
-                    Reply::Index(index) if Some(index) == known => {}
-                    Reply::Index(index) => return Ok(index),
-                    _ => return Err(ReadError::TimedOut),
-                }
-            }
-        })
-    }
-
-    /// Repeats a request without a reply. A waiting one is always in flight when its receiver crashes.
-    async fn poll(&self, shard: ShardId, request: Request) -> Result<Reply, ReadError> {
-        let mut deadline = None;
-        loop {
-            let outcome = self.send_to_shard(shard, request.clone()).await;
-            let now = self.runtime().now();
-            let is_late = now >= *deadline.get_or_insert(now.after(self.config.request_timeout));
-            if is_late || !matches!(outcome, Err(WriteError::Unknown)) {
-                return outcome.map_err(read_error);
-            }
-            sleep(self.runtime(), RETRY_MAX).await;
-        }
-    }
-}
-
-/// A request stops waiting when its shard leaves, and gets a redirect.
-impl Replica {
-    pub(super) async fn index(&self, shard: ShardId, known: Option<LogIndex>) -> Outcome {
-        let application = self.application;
-        let index = move |state: &dyn Any| application.shards(state).changes(shard).map(|(index, _)| index);
-        let is_ready = move |state: &dyn Any| !index(state).is_ok_and(|index| Some(index) <= known);
-        let look = move |state: &dyn Any| index(state).map_or_else(|reply| reply, Reply::Index);
-        self.long_poll(known.is_some(), is_ready, look).await.map_err(write_error)
-    }
-
-    pub(super) async fn page(&self, shard: ShardId, after: Option<u64>, waits: bool) -> Outcome {
-        let application = self.application;
-        let is_ready = move |state: &dyn Any| match application.shards(state).changes(shard) {
-            Ok((_, Some(feed))) => Some(feed.last) > after,
-            _ => true,
-        };
-        let look = move |state: &dyn Any| match application.shards(state).changes(shard) {
-            Ok((_, feed)) => Reply::Feed(Page::of(feed, after, waits)),
-            Err(reply) => reply,
-        };
-        self.long_poll(waits, is_ready, look).await.map_err(write_error)
-    }
 }
 
 type Acknowledge =
@@ -256,8 +200,7 @@ fn deliver_all(router: Arc<Router>, delivery: Arc<Delivery>) -> BoxFuture<'stati
     Box::pin(async move {
         let (mut tasks, mut running) = (FuturesUnordered::new(), BTreeSet::new());
         while !router.map_node.has_stopped() {
-            let replicas = router.routes().replicas.clone();
-            for (group, replica) in replicas {
+            for (group, replica) in router.replicas.all() {
                 if !replica.has_stopped() && running.insert(group) {
                     tasks.push(delivery.clone().run(&replica).map(move |()| group));
                 }
@@ -273,4 +216,35 @@ fn deliver_all(router: Arc<Router>, delivery: Arc<Delivery>) -> BoxFuture<'stati
             }
         }
     })
+}
+
+/// Waits until the index of a shard differs from `known`.
+fn next_index(
+    router: &Router,
+    shard: ShardId,
+    known: Option<LogIndex>,
+) -> BoxFuture<'_, Result<LogIndex, ReadError>> {
+    Box::pin(async move {
+        loop {
+            match poll(router, shard, Request::Index(known)).await? {
+                Reply::Index(index) if Some(index) == known => {}
+                Reply::Index(index) => return Ok(index),
+                _ => return Err(ReadError::TimedOut),
+            }
+        }
+    })
+}
+
+/// Repeats a request without a reply. A waiting one is always in flight when its receiver crashes.
+async fn poll(router: &Router, shard: ShardId, request: Request) -> Result<Reply, ReadError> {
+    let mut deadline = None;
+    loop {
+        let outcome = router.send_to_shard(shard, request.clone()).await;
+        let now = router.runtime().now();
+        let is_late = now >= *deadline.get_or_insert(now.after(router.config.request_timeout));
+        if is_late || !matches!(outcome, Err(WriteError::Unknown)) {
+            return outcome.map_err(read_error);
+        }
+        sleep(router.runtime(), RETRY_MAX).await;
+    }
 }

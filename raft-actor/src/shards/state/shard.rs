@@ -2,10 +2,10 @@
 
 use std::io;
 
-use super::Sharded;
 use crate::{
     entry::{SnapshotMeta, SnapshotView},
     sessions::{SessionCommand, SessionOutput, Sessions},
+    shards::Sharded,
     state_machine::{
         Batch, BatchEntry, BatchSource, BatchStateMachine, Position, RecordChange, Records,
         StateMachineError, position_record,
@@ -14,10 +14,10 @@ use crate::{
 };
 
 #[derive(Default)]
-pub(super) struct Shard<S> {
-    pub(super) machine: Sessions<S>,
+pub(crate) struct Shard<S> {
+    pub(crate) machine: Sessions<S>,
     /// The number of entries that the shard has applied, in all its groups.
-    pub(super) index: LogIndex,
+    pub(crate) index: LogIndex,
     /// How many of the last entries only had deadlines, since the last command or the arrival in this group.
     pub(super) idle_entries: u64,
     /// The time of the shard at the moment when its group had the time `group_time`. Both advance at the same
@@ -77,7 +77,7 @@ impl<S: Sharded> Shard<S> {
         Some(ClusterTime(self.next_deadline()?.0.saturating_sub(overdue_ms)))
     }
 
-    pub(super) fn snapshot(&mut self) -> Result<SnapshotView, StateMachineError> {
+    pub(crate) fn snapshot(&mut self) -> Result<SnapshotView, StateMachineError> {
         self.snapshot_at(self.group_time)
     }
 
@@ -92,12 +92,12 @@ impl<S: Sharded> Shard<S> {
         }))
     }
 
-    pub(super) fn restore(bytes: &[u8]) -> Result<Shard<S>, StateMachineError> {
+    pub(crate) fn restore(bytes: &[u8]) -> Result<Shard<S>, StateMachineError> {
         Shard::restore_with(&Records::new(), bytes)
     }
 
     /// Returns a saved shard as it is after `start_from_backup`.
-    pub(super) fn start_from_backup(bytes: &[u8]) -> Result<Vec<u8>, StateMachineError> {
+    pub(crate) fn start_from_backup(bytes: &[u8]) -> Result<Vec<u8>, StateMachineError> {
         let records: Records = Records::from([position_record(&SnapshotMeta::of_any_backup())]);
         Ok(to_bytes(Shard::<S>::restore_with(&records, bytes)?.snapshot()?)?)
     }
@@ -117,7 +117,7 @@ impl<S: Sharded> Shard<S> {
     }
 
     /// Checks that an empty shard could move to another group.
-    pub(super) fn check() -> Result<(), StateMachineError> {
+    pub(crate) fn check() -> Result<(), StateMachineError> {
         let mut shard = Shard::<S>::default();
         if shard.machine.load_records()?.is_some() {
             return Err("a sharded state machine can't use a database; keep its state in memory".into());
@@ -127,7 +127,7 @@ impl<S: Sharded> Shard<S> {
 }
 
 /// Returns the index in a snapshot, or in its first part.
-pub(super) fn index_in(bytes: &[u8]) -> Option<LogIndex> {
+pub(crate) fn index_in(bytes: &[u8]) -> Option<LogIndex> {
     postcard::from_bytes(bytes).ok()
 }
 

@@ -6,23 +6,23 @@
 
 use std::sync::Arc;
 
-use super::{
-    replica::Replica,
-    routing::{Router, WAIT_MAX},
-};
 use crate::{
     node::ImpairmentWatch,
     runtime::{sleep, timeout, until},
+    shards::{
+        routing::{Router, WAIT_MAX},
+        state::Replica,
+    },
 };
 
 /// Tells the core and the status whether the replica has an unreadable shard. Ends with the replica.
-pub(super) async fn watch(router: Arc<Router>, replica: Replica, impairment: ImpairmentWatch) {
+pub(crate) async fn watch(router: Arc<Router>, replica: Replica, impairment: ImpairmentWatch) {
     let follow = async {
         loop {
             impairment.wait_for(Option::is_some).await;
             replica.watch_impairment(impairment.clone());
             while impairment.get().is_some() {
-                timeout(router.runtime(), WAIT_MAX, report_snapshot_error(&replica)).await;
+                timeout(router.runtime(), WAIT_MAX, replica.report_snapshot_error()).await;
                 let pause = sleep(router.runtime(), router.config.election_timeout_max);
                 until(impairment.wait_for(Option::is_none), pause).await;
             }
@@ -32,11 +32,4 @@ pub(super) async fn watch(router: Arc<Router>, replica: Replica, impairment: Imp
         }
     };
     let _: Option<()> = until(replica.stopped(), follow).await;
-}
-
-/// Takes a snapshot that is expected to fail, which puts the reason into the status.
-pub(super) async fn report_snapshot_error(replica: &Replica) {
-    if replica.status().await.snapshot_error.is_none() {
-        let _ = replica.snapshot().await;
-    }
 }

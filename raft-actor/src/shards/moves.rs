@@ -1,19 +1,30 @@
 //! The task of a data group's leader: it compares the shards of the group with the map, pulls those that are
 //! moving to the group, and deletes those that have left.
 
+mod mismatch;
+mod stuck_moves;
+mod transfer;
+pub(super) mod unreadable;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::Duration,
 };
 
+use self::transfer::Transfer;
+pub(super) use self::{
+    stuck_moves::Arrivals,
+    transfer::{Trials, freeze, serve_export},
+};
 use super::{
-    data_group::{GroupCommand, Stage, Step},
-    map::{GroupState, MapCommand, MapError, MapMachine, Placement, ShardMap},
-    replica::Replica,
-    requests::{Reply, Request},
-    routing::{Router, Target, WAIT_MAX},
-    transfer::{ShardCopy, Transfer},
+    Error, RETRY_MAX, RETRY_MIN,
+    backup::Restores,
+    recovery::{check_removal, frozen_for},
+    requests::{Reply, Request, Target},
+    routing::{PartSize, Router, ShardCopy, WAIT_MAX},
+    state::{
+        GroupCommand, GroupState, MapCommand, MapError, MapMachine, Placement, Replica, ShardMap, Stage, Step,
+    },
 };
 use crate::{
     node::{Leading, Untyped},
@@ -21,16 +32,14 @@ use crate::{
     types::{GroupId, LogIndex, ShardId},
 };
 
-/// The limits for the delay after a step has failed.
-pub(super) const RETRY_MIN: Duration = Duration::from_millis(50);
-pub(super) const RETRY_MAX: Duration = Duration::from_secs(1);
-
-pub(super) type Error = Box<dyn std::error::Error + Send + Sync>;
-
+/// Users' log filters name this target.
+const LOG_TARGET: &str = "raft_actor::shards::migration";
 pub(super) struct Migrations {
     pub(super) router: Arc<Router>,
     pub(super) replica: Replica,
     pub(super) leading: Leading<Untyped>,
+    pub(super) arrivals: Arc<Arrivals>,
+    pub(super) restores: Arc<Restores>,
 }
 
 impl Migrations {
@@ -46,9 +55,11 @@ impl Migrations {
                     self.wait_for_work(map, &stored).await;
                 }
                 Err(error) => {
-                    self.router.routes().arrivals.note_error(self.replica.group(), &error);
+                    self.arrivals.note_error(self.replica.group(), &error);
                     if logged.replace(error.clone()).as_ref() != Some(&error) {
-                        tracing::warn!(%error, "cannot update the shards of this group; retrying");
+                        tracing::warn!(
+                            target: LOG_TARGET, %error, "cannot update the shards of this group; retrying"
+                        );
                     }
                     self.leading.sleep(backoff.next(self.router.runtime().random())).await;
                 }
@@ -170,7 +181,7 @@ impl Migrations {
             }
             let mut moved: MapCommand = MapCommand::Moved { shard, generation };
             if placement.awaits_backup {
-                match self.router.frozen_for(source).await {
+                match frozen_for(&self.router, source).await {
                     Ok(frozen_for) => {
                         let frozen_for = frozen_for.unwrap_or(group);
                         moved = MapCommand::Diverted { shard, generation, group, frozen_for };
@@ -194,7 +205,7 @@ impl Migrations {
             it.group == of.group && (it.moving_to.is_none() || it.moving_to == of.moving_to && other > shard)
         };
         if is_leaving && !map.placements().any(follows) {
-            self.router.check_removal(of.group).await?;
+            check_removal(&self.router, of.group).await?;
         }
         Ok(())
     }
@@ -224,14 +235,16 @@ impl Migrations {
     /// Copies a frozen shard into the log of this group, and opens it.
     async fn copy(&self, transfer: Transfer<'_>, source: Target) -> Result<(), Error> {
         let (shard, generation) = (source.shard, source.owner.generation + 1);
-        let ShardCopy { bytes, checksum } = transfer.fetch().await?;
-        for (number, part) in self.router.part_size().split(bytes.clone()).enumerate() {
+        let ShardCopy { bytes, checksum } = transfer.fetch(&self.arrivals).await?;
+        for (number, part) in PartSize::new(&self.router).split(bytes.clone()).enumerate() {
             let install = Step::Install { is_first: number == 0, part };
             self.step(shard, generation, install).await?;
-            self.router.note_progress(self.replica.group());
+            self.arrivals.note_progress(self.replica.group(), self.router.runtime().now());
         }
         self.step(shard, generation, Step::Open { checksum }).await?;
-        tracing::info!(%shard, from = %source.owner.group, bytes = bytes.len(), "a shard has arrived");
+        tracing::info!(
+            target: LOG_TARGET, %shard, from = %source.owner.group, bytes = bytes.len(), "a shard has arrived"
+        );
         Ok(())
     }
 

@@ -1,29 +1,28 @@
 //! Both ends of a request to another node.
 
-use std::{convert::Infallible, pin::pin, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use super::{
-    MAP_GROUP,
-    application::{EncodedWrite, Input},
-    concurrent::try_for_each,
-    peers::REPLY_BYTES_MAX,
-    replica::Replica,
-    requests::{Reply, Request},
-    routing::{self, Outcome, Replied, Router, Target},
-};
+use super::{Replied, Router, peers::REPLY_BYTES_MAX};
 use crate::{
     compat::shards::check_legacy_write,
     error::{SessionError, WriteError, wording::cannot_decode},
     message::{Envelope, ShardMessage},
-    node::AnyNode,
-    runtime::{Affinity, Permit, timeout},
+    runtime::{Affinity, Permit},
     sessions::{SessionCommand, SessionOutput, built_in::BuiltIn},
+    shards::{
+        MAP_GROUP,
+        requests::{Input, Outcome, Reply, Request, Target},
+        state::{EncodedWrite, Replica},
+    },
     state_machine::{Allowance, Encoding, StateMachineError, reason_of},
     types::{GroupId, NodeId},
 };
+
+/// Users' log filters name this target.
+const LOG_TARGET: &str = "raft_actor::shards::forwarding";
 
 /// Sending requests.
 impl Router {
@@ -40,14 +39,14 @@ impl Router {
         match self.forward(node, target, Request::Command { since, command }).await? {
             Ok(Reply::Undecodable(reason)) => Ok(Err(unusable(reason))),
             Err(WriteError::LEGACY_REPLY) => {
-                check_legacy_write(since, self.decided_version())?;
+                check_legacy_write(since, self.replicas.decided_version())?;
                 self.forward(node, target, Request::Write(write)).await
             }
             outcome => Ok(outcome),
         }
     }
 
-    pub(super) async fn forward(&self, node: NodeId, target: Target, request: Request) -> Replied {
+    pub(crate) async fn forward(&self, node: NodeId, target: Target, request: Request) -> Replied {
         let unusable = |error: StateMachineError| malformed(self.application.encoding(), error.to_string());
         let command_bytes: Option<usize> =
             if let Request::Command { command, .. } = &request { Some(command.len()) } else { None };
@@ -61,7 +60,10 @@ impl Router {
             return Ok(Err(WriteError::Unknown));
         }
         let (leader, outcome) = self.application.decode_reply(&reply).map_err(|error| {
-            tracing::warn!(peer = %node, reason = ?error.to_string(), "cannot decode the reply for a shard");
+            tracing::warn!(
+                target: LOG_TARGET, peer = %node, reason = ?error.to_string(),
+                "cannot decode the reply for a shard"
+            );
             WriteError::Unknown
         })?;
         self.set_leader(target.owner.group, leader);
@@ -71,54 +73,12 @@ impl Router {
         }
         Ok(outcome)
     }
-
-    /// Waits until the requests between this node and the others have ended, and prevents new ones.
-    pub(super) async fn prepare_stop(&self) {
-        self.await_successors().await;
-        self.announce_stop().await;
-        timeout(self.runtime(), self.config.election_timeout_max, self.peers.close()).await;
-    }
-
-    /// Tells the other nodes that this one stops, and waits until their requests to it have ended.
-    async fn announce_stop(&self) {
-        if self.map_node.has_stopped() {
-            return;
-        }
-        let announce = |node: NodeId| async move {
-            // A node that is down sends no requests, and an older release rejects the announcement.
-            let _ = self.forward(node, Target::NODE, Request::Stopping(self.groups.id())).await;
-            Ok::<(), Infallible>(())
-        };
-        let mut announced = pin!(try_for_each(self.peers.others(), usize::MAX, announce));
-        let limit = self.config.election_timeout_max;
-        if timeout(self.runtime(), limit, announced.as_mut()).await.is_some() {
-            return;
-        }
-        // Wait longer for a slow state machine, but not for a silent node or a quorum.
-        let applied = async {
-            if self.is_applying().await {
-                let _ = announced.await;
-            }
-        };
-        timeout(self.runtime(), self.config.final_apply_timeout().saturating_sub(limit), applied).await;
-    }
-
-    /// Returns whether any group has committed entries to apply, and a state machine that does not hang.
-    async fn is_applying(&self) -> bool {
-        for node in self.groups.nodes().into_values() {
-            let status = node.status().await;
-            if status.applied_index < status.commit_index && status.apply_stalled_for.is_none() {
-                return true;
-            }
-        }
-        false
-    }
 }
 
 /// Receiving requests.
 impl Router {
     /// Receives the requests and the replies of other nodes.
-    pub(super) async fn serve_peers(self: Arc<Self>, mut messages: mpsc::Receiver<Envelope>) {
+    pub(crate) async fn serve_peers(self: Arc<Self>, mut messages: mpsc::Receiver<Envelope>) {
         while let Some(envelope) = messages.recv().await {
             let (from, router) = (envelope.from, self.clone());
             let Some(request) = self.peers.receive(envelope) else { continue };
@@ -162,7 +122,7 @@ impl Router {
     }
 
     fn encode_reply(&self, encoding: Encoding, group: GroupId, outcome: Outcome) -> Option<Bytes> {
-        let leader: Option<NodeId> = self.routes().leader(group);
+        let leader: Option<NodeId> = self.leader(group);
         let reply = |outcome: Outcome| self.application.encode_reply(encoding, (leader, outcome));
         let is_write: bool = matches!(outcome, Ok(Reply::Output(_)));
         let reason = match reply(outcome) {
@@ -197,7 +157,7 @@ impl Router {
         };
         let outcome = match BuiltIn::begins(&command) {
             true => self.application.submit_encoded(replica, None, target.shard, since, &command).await,
-            false => routing::write(replica, target.shard, write).await,
+            false => super::write(replica, target.shard, write).await,
         };
         match outcome {
             Err(error @ WriteError::Malformed) => {
@@ -210,6 +170,6 @@ impl Router {
 
 /// Logs the reason, because the error may have no field for it.
 fn malformed(encoding: Encoding, reason: String) -> WriteError {
-    tracing::warn!(?reason, "cannot encode or decode a request for a shard");
+    tracing::warn!(target: LOG_TARGET, ?reason, "cannot encode or decode a request for a shard");
     encoding.rejection(reason)
 }

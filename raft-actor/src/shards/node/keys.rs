@@ -1,0 +1,105 @@
+//! Writes with an idempotency key in a sharded cluster.
+//!
+//! The shard of a write stores its key and its output. But another request with the same key can belong to
+//! another shard. So each key also has a home shard, which first binds it to one request and one shard.
+
+use bytes::Bytes;
+
+use super::ShardedNode;
+use crate::{
+    client::{built_in::note_refusal, keyed::KeyedOutput},
+    error::{
+        SessionError::{TooManyKeys, TooManyKeysOfUser},
+        WriteError,
+    },
+    runtime::BoxFuture,
+    sessions::{
+        KeyedRequest, SessionOutput,
+        built_in::BuiltIn,
+        keys::{Attempts, KeyUse},
+    },
+    shards::{
+        Sharded,
+        requests::{Output, Reply, Request},
+        routing::Router,
+        shard_of, shard_of_command,
+    },
+    state_machine::{StateMachineError, explain_encoding},
+    types::ShardId,
+};
+
+impl<S: Sharded> ShardedNode<S> {
+    /// Applies a command unless its key is known. This is public only for `raft-net-http`.
+    #[doc(hidden)]
+    pub async fn write_keyed(
+        &self,
+        request: KeyedRequest,
+        command: S::Command,
+    ) -> Result<KeyedOutput<S::Output>, WriteError> {
+        let shards = self.0.shard_count().await?;
+        let (shard, since) = (shard_of_command::<S>(&command, shards)?, S::since(&command));
+        let encoded = S::encode_command(&command).map_err(unencodable)?;
+        drop(command);
+        let home = shard_of(&request.key, shards);
+        let key = KeyUse::new(request, &self.0.config, Some((shard, shards.into())));
+        let (output, wait) = write_keyed(&self.0, key, [home, shard], since, encoded).await?;
+        let output = output.map(Output::take);
+        if matches!(&output, SessionOutput::Output(it) if S::is_retryable(it)) {
+            forget_key(&self.0, key, shard).await;
+        }
+        note_refusal(&self.0.map_node, &output);
+        Ok((output, wait))
+    }
+}
+
+fn unencodable(error: StateMachineError) -> WriteError {
+    WriteError::Rejected { reason: explain_encoding(error) }
+}
+
+fn write_keyed(
+    router: &Router,
+    key: KeyUse,
+    [home, shard]: [ShardId; 2],
+    since: u32,
+    command: Bytes,
+) -> BoxFuture<'_, Result<KeyedOutput<Output>, WriteError>> {
+    Box::pin(async move {
+        // Claims can fill a shard beyond the limits of writes, so the reserve of both lies above theirs.
+        let Attempts { any_user, quiet_user } = key.attempts(&router.config);
+        let write = Attempts { any_user, quiet_user: quiet_user.map(KeyUse::for_claim) };
+        let (claim, send_home) = (Attempts { any_user: any_user.for_claim(), ..write }, |it| {
+            send_built_in(router, home, 1, it, &[])
+        });
+        if home != shard
+            && let refused @ (SessionOutput::Refused(_), _) = claim.send(BuiltIn::claim, send_home).await?
+        {
+            return Ok(refused);
+        }
+        let written =
+            write.send(BuiltIn::write, |it| send_built_in(router, shard, since, it, &command)).await?;
+        // The claims for one full shard would fill all others. If this fails, the claim expires.
+        if home != shard && matches!(written.0, SessionOutput::Refused(TooManyKeys | TooManyKeysOfUser)) {
+            let _ = send_home(BuiltIn::Release(key)).await;
+        }
+        Ok(written)
+    })
+}
+
+fn forget_key(router: &Router, key: KeyUse, shard: ShardId) -> BoxFuture<'_, ()> {
+    Box::pin(key.forget(router.runtime(), move |forget| send_built_in(router, shard, 1, forget, &[])))
+}
+
+async fn send_built_in(
+    router: &Router,
+    shard: ShardId,
+    since: u32,
+    built_in: BuiltIn,
+    command: &[u8],
+) -> Result<SessionOutput<Output>, WriteError> {
+    let command = built_in.encode_before(command).map_err(unencodable)?;
+    match router.send_to_shard(shard, Request::Command { since, command }).await? {
+        Reply::Output(output) => Ok(output),
+        Reply::Undecodable(reason) => Err(WriteError::Rejected { reason }),
+        _ => Err(WriteError::Unknown),
+    }
+}
