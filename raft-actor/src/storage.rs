@@ -18,7 +18,9 @@ use crate::{
 /// * The node calls `recover` first, and only once. `recover` returns the content of the log after all
 ///   completed writes. If a crash interrupted a `write`, the log contains all of that write, none of it, or
 ///   only its hard state. If an entry survives a crash, so does the hard state that was written with it or
-///   before it.
+///   before it. Of several writes in one call, the first ones survive, possibly with a later hard state.
+/// * The storage keeps every field of an entry and of the hard state. Encode a `Membership` with serde,
+///   because it has private fields.
 /// * [`LogState::incarnation`] is a random number that the storage chooses when it is created, and never
 ///   changes. An implementation may return 0 every time, but then other nodes cannot detect that a node has
 ///   lost its storage.
@@ -28,9 +30,11 @@ use crate::{
 ///   the truncation. If a write would leave a gap, the storage returns an error and changes nothing.
 /// * `read` returns consecutive entries, starting with `first`, and never an entry that was truncated. It
 ///   stops at `last`, or earlier if the entries would exceed `bytes_max`, but it returns at least one entry.
-///   If an entry was purged or never written, `read` returns an error and not an empty list.
+///   If one of the requested entries was purged or never written, `read` returns an error.
 /// * `purge` deletes the entries up to and including `through`, immediately or later. From then on, `recover`
-///   returns `through` as [`LogState::purged`]. `purge` does not change the hard state.
+///   returns `through` as [`LogState::purged`], also after a crash. `purge` does not change the hard state.
+///   If `through` is beyond the last entry, the log continues after it. A purge of purged entries changes
+///   nothing, and neither does a truncation beyond the end.
 /// * After an error, the state of the storage is uncertain, so every later call fails too, until the storage
 ///   is opened again. Never retry a failed flush. There are three exceptions, after which the storage remains
 ///   usable. After [`StorageError::Contract`], the call has changed nothing.
@@ -147,7 +151,8 @@ pub enum Erasure {
 /// # Contract
 ///
 /// * The node calls `recover` first. `recover` returns the newest complete snapshot, which is the one with
-///   the highest `last.index`. It ignores a snapshot that is incomplete after a crash.
+///   the highest `last.index`, with every field of its metadata. It ignores a snapshot that is incomplete
+///   after a crash.
 /// * `write` returns when the snapshot is durable. If the node crashes before `write` returns, the snapshot
 ///   is either complete or absent. `write` returns the given metadata with the number of bytes that the view
 ///   has written. The view must not block the actors of the node, so run it on another thread, for example.
@@ -166,7 +171,9 @@ pub enum Erasure {
 ///   [`StorageError::Contract`] and changes nothing. When the storage begins to receive another snapshot, it
 ///   also deletes the snapshot that was set aside. So at most one snapshot is set aside at any time.
 /// * `open` returns a reader that starts at the first byte. It never returns damaged data: either the reader
-///   fails with an [`std::io::Error`], or `open` fails with [`StorageError::Corrupt`].
+///   fails with an [`std::io::Error`], or `open` fails with [`StorageError::Corrupt`]. `open` also fails for a
+///   missing snapshot.
+/// * `discard_received` does not delete an adopted snapshot.
 /// * `retain` removes every snapshot except the newest and those in `ids`.
 /// * Several calls may run at the same time, and do not affect each other.
 /// * After an error, the node stops, as with [`LogStorage`]. There are three exceptions, after which the node
@@ -283,6 +290,8 @@ pub struct Findings {
 /// * `open` returns the data that the group has stored before, or empty storages for a new group.
 /// * `remove` succeeds if the group has no data. The node never opens a removed group again. If a crash
 ///   interrupts `remove`, the node repeats the call.
+/// * No call affects another group.
+/// * `damage` returns `None` for an intact group. A storage that implements it also implements `repair`.
 pub trait GroupStorage: Send + Sync + 'static {
     /// Opens the log and the snapshots of a group.
     fn open(&self, group: GroupId) -> Result<Storages, StorageError>;

@@ -26,6 +26,7 @@ use crate::{
 /// * `connect` returns a new connection or an error. It does not retry, and it has a timeout of its own.
 /// * Messages on one connection arrive in order and at most once. If the connection breaks, only the last
 ///   messages can get lost. A transport never resends a message, because Raft tolerates lost messages.
+/// * Every field of an [`Envelope`] arrives unchanged. A connection carries messages and batches of any size.
 /// * `send` may wait while the connection is congested, but never for a reply of the other node. If the
 ///   future of a `send` is dropped, the connection breaks.
 /// * If the peer stops reading, even in the middle of a message, `send` fails after a timeout. The timeout
@@ -34,7 +35,8 @@ use crate::{
 ///   caller must not repeat requests that may be carried out only once.
 /// * The transport passes received messages to the [`Inbox`] of the receiving node, in order. It passes all
 ///   messages that have arrived as one batch.
-/// * A connection fails if the other side belongs to another cluster, or is not the requested node.
+/// * Each method of this trait fails if the other side belongs to another cluster, or is not the requested
+///   node.
 /// * A transport may refuse a node that the receiver does not [accept](crate::node::Node::accepts_peer). The
 ///   reason in [`TransportError::Refused`] then contains `node 4 is not a member of the cluster`, with the id
 ///   of the sender. This keeps an empty sender from forming a second cluster.

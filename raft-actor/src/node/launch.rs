@@ -119,7 +119,8 @@ impl Parts {
     ) -> Result<Node<Untyped>, StartError> {
         self.config.validate()?;
         let reservation = self.groups.clone().map(|groups| groups.reserve(self.group)).transpose()?;
-        let (mut storage, transport) = self.take_parts()?;
+        let mut storage = self.storage.take().ok_or(StartError::Missing { part: "storage" })?;
+        let transport = self.probe_parts(&mut *storage)?;
         let &MachineType { is_witness, application_part, .. } = state_machine.machine_type();
         let runtime = self.runtime.take().map_or_else(default_runtime, Ok)?;
         let (snapshots, repairs) = (self.snapshots.clone(), self.config.self_repair);
@@ -137,12 +138,8 @@ impl Parts {
             true => call(&*runtime, state_machine, initial_state).await?,
             false => (state_machine, None),
         };
-        self.join_if_empty(&state);
-        self.joins |= recovered.skips_backup;
+        self.decide_to_join(&state, recovered.skips_backup);
         let backup = snapshot.clone().filter(SnapshotMeta::is_backup_before_skip);
-        // The node has already given up its own first entry. See `Raft::join_if_yielded`.
-        self.joins |=
-            self.config.self_repair && state.last() == LogId::ZERO && state.hard_state.fence.is_some();
         // A storage may write the term before the entry, so a crash can leave half of the first write.
         let is_torn = state.hard_state == FIRST_TERM && state.last() == LogId::ZERO && self.backup.is_none();
         if (state.is_new() || is_torn) && !self.joins {
@@ -192,9 +189,8 @@ impl Parts {
         Ok(node)
     }
 
-    /// Returns the log and the transport, and finds the missing methods that a start does not call.
-    fn take_parts(&mut self) -> Result<(Box<dyn LogStorage>, Arc<dyn Transport>), StartError> {
-        let mut storage = self.storage.take().ok_or(StartError::Missing { part: "storage" })?;
+    /// Finds the missing methods that a start does not call, and returns the transport.
+    fn probe_parts(&mut self, storage: &mut dyn LogStorage) -> Result<Arc<dyn Transport>, StartError> {
         let mut transport = self.transport.take().ok_or(StartError::Missing { part: "transport" })?;
         match &self.groups {
             Some(groups) => self.missing = groups.missing.clone(),
@@ -203,7 +199,7 @@ impl Parts {
         // A future that nobody polls erases nothing.
         let snapshots = self.snapshots.as_ref();
         self.missing.probe(|| drop((storage.erase(Erasure::Begin), snapshots.map(|it| it.erase()))));
-        Ok((storage, transport))
+        Ok(transport)
     }
 
     fn log_start(&self, raft: &Raft, has_lost_state: bool) {
@@ -247,12 +243,14 @@ impl Parts {
         }
     }
 
-    fn join_if_empty(&mut self, state: &LogState) {
+    fn decide_to_join(&mut self, state: &LogState, skips_backup: bool) {
         let is_empty = state.last() == LogId::ZERO;
         if self.joins && is_empty && self.group == GroupId(0) {
             super::joining::log_wait(self.id, self.config.self_repair);
         }
-        self.joins |= self.joins_if_empty && is_empty;
+        self.joins |= skips_backup || (self.joins_if_empty && is_empty);
+        // The node has already given up its own first entry. See `Raft::join_if_yielded`.
+        self.joins |= self.config.self_repair && is_empty && state.hard_state.fence.is_some();
     }
 
     /// Returns the first write for an empty storage. This write makes the node an initial member of the
@@ -352,18 +350,12 @@ impl Parts {
         State { state_machine, contained, is_durable, lacks_restore, initial_state }: State,
     ) -> Node<Untyped> {
         let ((write_permits, read_permits), consensus) = (self.permits(), self.consensus_mailbox());
-        let Parts { id, group, config, .. } = self;
+        let Parts { id, group, config, missing, .. } = self;
         let (machine_type, has_archive) = (state_machine.machine_type(), raft.has_archive());
         let founder = Founder::new(self.snapshots.as_ref(), state_machine.version());
         // These actors hold resources of the application, so a shutdown waits for them.
         let shutdown = Arc::new(ShutdownState::new(["consensus", "log store", "applier"]));
-        let starter = Arc::new(ActorStarter {
-            runtime: runtime.clone(),
-            group,
-            consensus: consensus.clone(),
-            shutdown: shutdown.clone(),
-            missing: self.missing,
-        });
+        let starter = ActorStarter::new(runtime, group, &consensus, &shutdown, &missing);
 
         starter.start_scrubs(&*storage, self.snapshots.as_deref(), self.groups.as_ref(), &config);
         let election_timer =
@@ -410,7 +402,7 @@ impl Parts {
             applier,
             log_store,
             snapshotter: erasures,
-            missing: starter.missing.clone(),
+            missing,
             has_database: database.is_some(),
             write_permits,
             read_permits,
@@ -457,6 +449,23 @@ struct ActorStarter {
 }
 
 impl ActorStarter {
+    fn new(
+        runtime: &SharedRuntime,
+        group: GroupId,
+        consensus: &Addr<ToConsensus>,
+        shutdown: &Arc<ShutdownState>,
+        missing: &Arc<MissingMethods>,
+    ) -> Arc<ActorStarter> {
+        let (runtime, consensus) = (runtime.clone(), consensus.clone());
+        Arc::new(ActorStarter {
+            runtime,
+            group,
+            consensus,
+            shutdown: shutdown.clone(),
+            missing: missing.clone(),
+        })
+    }
+
     fn deadline_meter(&self) -> Arc<DeadlineMeter> {
         let runtime = self.runtime.clone();
         DeadlineMeter::new(move || runtime.now())
