@@ -52,8 +52,10 @@ pub(crate) struct Survey {
 }
 
 impl Survey {
+    /// A node that has not responded probably runs the same program as the others.
     pub(crate) fn lacks(&self, node: NodeId, method: Method) -> bool {
-        let mut statuses = self.evidence.get(&node).into_iter().flat_map(|it| it.groups.values());
+        let known = self.evidence.iter().filter(|it| *it.0 == node || !self.evidence.contains_key(&node));
+        let mut statuses = known.flat_map(|it| it.1.groups.values());
         statuses.any(|status| status.missing_methods.contains(method.name()))
     }
 

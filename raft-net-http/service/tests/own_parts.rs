@@ -9,7 +9,10 @@ use raft_actor_testkit::{MemoryGroupStorage, MemoryLog, MemorySnapshots, Network
 use raft_harness::{ports, wait_for};
 use raft_service::{
     Service, Settings, ShardedService,
-    raft_actor::{GroupId, MembershipChange, NodeId, TokioRuntime, transport::Inbox},
+    raft_actor::{
+        GroupId, MembershipChange, NodeId, TokioRuntime,
+        transport::{Inbox, Transport},
+    },
     testing::Cluster,
 };
 use raft_storage_file::Options;
@@ -244,4 +247,12 @@ async fn a_transport_that_cannot_listen_fails_the_start_and_frees_the_files() {
     let error = builder().on_inbox(|_, _| Err(io::ErrorKind::AddrInUse.into())).start().await.err().unwrap();
     assert_eq!(error.downcast_ref().map(io::Error::kind), Some(io::ErrorKind::AddrInUse));
     builder().start().await.unwrap().node().shutdown().await;
+}
+
+#[tokio::test]
+async fn a_repair_does_not_wait_for_evidence_that_nothing_can_carry() {
+    let data = tempfile::tempdir().unwrap();
+    let (settings, nowhere) = (settings(data.path(), &[]), ports::reserve().to_string());
+    let transport = settings.beside_http(Arc::new(Bare(network().transport(NodeId(1)))), Default::default());
+    assert!(transport.evidence(NodeId(2), &nowhere).await.unwrap_err().is_unsupported());
 }

@@ -59,7 +59,8 @@ impl Transport for BesideHttp {
                 {
                     return Err(TransportError::Refused { peer, address: address.to_owned(), reason });
                 }
-                Err(error) if error.is_unsupported() => {}
+                // If no way works at all, the repairs that can do without evidence must not wait for it.
+                Err(error) if error.is_unsupported() && self.found.lock().values().any(Option::is_some) => {}
                 Err(error) => errors.push(error.to_string()),
             }
         }
