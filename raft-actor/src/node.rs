@@ -7,7 +7,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     marker::PhantomData,
-    sync::{Arc, atomic::AtomicU64},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use async_trait::async_trait;
@@ -206,6 +209,7 @@ impl Shared {
             // A follower can lag.
             has_overdue_deadlines: status.role == Role::Leader && self.deadline_meter.is_overdue(),
             missing_methods: self.missing.names(),
+            has_http_transport: self.missing.has_http_transport.load(Ordering::Relaxed),
             is_fire_slow: self.deadline_meter.is_fire_slow(now),
             ..status
         })

@@ -235,6 +235,10 @@ pub struct Status {
     /// Some appear only after the node has first needed them.
     #[serde(default)]
     pub missing_methods: BTreeSet<String>,
+    /// This is public only for `raft-net-http`.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub has_http_transport: bool,
     /// The error after which the node has stopped.
     pub failure: Option<String>,
 }

@@ -79,6 +79,12 @@ pub trait Transport: Send + Sync + 'static {
         let source = NO_EVIDENCE.into();
         Box::pin(ready(Err(TransportError::Unreachable { peer, address: address.to_owned(), source })))
     }
+
+    /// Returns whether the member list has HTTP addresses. This is public only for `raft-net-http`.
+    #[doc(hidden)]
+    fn is_http(&self) -> bool {
+        false
+    }
 }
 
 const NO_EVIDENCE: &str = "the transport does not implement `Transport::evidence`";

@@ -1,7 +1,7 @@
 //! Finds the optional methods that a transport and its links lack.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     task::{Context, Poll, Waker},
 };
 
@@ -18,6 +18,7 @@ struct Probed(Arc<dyn Transport>, Arc<MissingMethods>);
 pub(crate) fn probed(transport: Arc<dyn Transport>, missing: &Arc<MissingMethods>) -> Arc<dyn Transport> {
     // A future that nobody polls sends nothing.
     missing.probe(|| drop(transport.evidence(NodeId(0), "")));
+    missing.has_http_transport.store(transport.is_http(), Ordering::Relaxed);
     Arc::new(Probed(transport, missing.clone()))
 }
 

@@ -8,7 +8,7 @@ use std::{
     collections::BTreeSet,
     future::poll_fn,
     pin::pin,
-    sync::atomic::{AtomicU32, Ordering},
+    sync::atomic::{AtomicBool, AtomicU32, Ordering},
 };
 
 macro_rules! methods {
@@ -55,18 +55,22 @@ impl Method {
 
 /// The methods that the parts of a node lack. The groups of a process share them.
 #[derive(Debug, Default)]
-pub struct MissingMethods(AtomicU32);
+pub struct MissingMethods {
+    bits: AtomicU32,
+    /// Whether the transport is ours, so that it lacks nothing, and no node needs to search for HTTP ports.
+    pub(crate) has_http_transport: AtomicBool,
+}
 
 impl MissingMethods {
     pub(crate) fn add_if(&self, is_missing: bool, method: Method) {
-        self.0.fetch_or(u32::from(is_missing) << method as u32, Ordering::Relaxed);
+        self.bits.fetch_or(u32::from(is_missing) << method as u32, Ordering::Relaxed);
     }
 
     /// Adds the defaults that `call` reaches.
     pub fn probe<T>(&self, call: impl FnOnce() -> T) -> T {
         let outer = DEFAULTS.take();
         let result = call();
-        self.0.fetch_or(DEFAULTS.replace(outer), Ordering::Relaxed);
+        self.bits.fetch_or(DEFAULTS.replace(outer), Ordering::Relaxed);
         result
     }
 
@@ -77,7 +81,7 @@ impl MissingMethods {
     }
 
     pub fn names(&self) -> BTreeSet<String> {
-        let bits = self.0.load(Ordering::Relaxed);
+        let bits = self.bits.load(Ordering::Relaxed);
         let missing = METHODS.iter().enumerate().filter(|(bit, _)| bits >> bit & 1 == 1);
         missing.map(|(_, (name, _))| (*name).to_owned()).collect()
     }

@@ -100,7 +100,8 @@ pub(crate) fn progress(cluster: &Cluster, node: NodeId, with_numbers: bool) -> S
         (Some(Problem::Silent), error) if error.and_then(Reason::of) != Some(Reason::ReplicaNotStarted) => {
             return format!(
                 "waiting for node {node}: {}; it must run with the setting `join`, and the address must be \
-                 its `peer_address` if it has one (`raftctl member move {node} ADDRESS` corrects it)",
+                 that of its transport, such as its `peer_address` (`raftctl member move {node} ADDRESS` \
+                 corrects it)",
                 error.unwrap_or("it does not respond to the leader")
             );
         }

@@ -84,6 +84,9 @@ impl<M: BatchStateMachine> CustomService<M> {
 
 const IN_MEMORY: &str = "this builder has its state machine from the start";
 
+const WITNESS: &str = "the setting `witness` is on, but a witness has no state; call `serve_witness`, or \
+                       `start_or_exit` if it needs your own transport";
+
 /// Ends the process. An `ExitCode` does not reveal its number.
 pub(crate) fn exit(code: ExitCode) -> ! {
     let number: Option<u8> =
@@ -343,9 +346,7 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         let settings = self.defaults.complete(settings);
         logging::start();
         if settings.witness {
-            return Err(
-                "the setting `witness` is on, but a witness has no state; call `serve_witness`".into()
-            );
+            return Err(WITNESS.into());
         }
         let has_store = matches!(self.machine, Machine::OnDisk(_));
         if has_store || !self.has_storage {

@@ -13,7 +13,7 @@ use raft_net_http::{
     Endpoint, Settings,
     internal::{BesideHttp, HttpAddresses},
 };
-use raft_storage_file::{FileLog, Options};
+use raft_storage_file::{Options, layout::Layout};
 
 /// Starts the receiving end of a program's own transport.
 pub(crate) type OnInbox = Box<dyn FnOnce(&Settings, Arc<dyn Inbox>) -> io::Result<()> + Send>;
@@ -74,7 +74,8 @@ pub(crate) fn report_own_storage(
         }
     };
     endpoint.set_notice(ProblemKind::FilesAreUnrepaired, settings.raft.self_repair.then_some(unrepaired));
-    let has_files = ["raft", "group0/raft"].iter().any(|log| !FileLog::is_new(settings.data.join(log)));
+    let has_files =
+        ["raft", "group0/raft"].iter().any(|log| Layout::of(&settings.data.join(log)).meta().exists());
     let lost = [
         (has_log && checks_state, "the check of the initial state"),
         (!has_files || !has_log, "`raft-storage` and `replay` for the data in that storage"),

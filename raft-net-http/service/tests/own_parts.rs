@@ -2,7 +2,7 @@
 
 mod bare;
 
-use std::{collections::BTreeMap, io, path::Path, sync::Arc};
+use std::{collections::BTreeMap, io, path::Path, sync::Arc, time::Duration};
 
 use raft_actor_client::Operator;
 use raft_actor_testkit::{MemoryGroupStorage, MemoryLog, MemorySnapshots, Network};
@@ -255,4 +255,30 @@ async fn a_repair_does_not_wait_for_evidence_that_nothing_can_carry() {
     let (settings, nowhere) = (settings(data.path(), &[]), ports::reserve().to_string());
     let transport = settings.beside_http(Arc::new(Bare(network().transport(NodeId(1)))), Default::default());
     assert!(transport.evidence(NodeId(2), &nowhere).await.unwrap_err().is_unsupported());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_with_the_default_transport_asks_only_at_the_address_in_members() {
+    let (data, [one, two, wrong]) = (tempfile::tempdir().unwrap(), [(); 3].map(|()| ports::reserve().port()));
+    let members = format!("1=localhost:{one},2=localhost:{wrong}");
+    let clients = format!("1=127.0.0.1:{one},2=127.0.0.1:{two}");
+    let mut nodes = Vec::new();
+    for (id, port) in [("1", one), ("2", two)] {
+        let address = format!("127.0.0.1:{port}");
+        let flags =
+            [("node_id", id), ("address", &address), ("members", &members), ("client_addresses", &clients)];
+        let settings = settings(&data.path().join(id), &[&flags[..], &[("join", "true")]].concat());
+        let raft = Service::builder(Counters::default()).settings(settings).start().await.unwrap();
+        tokio::spawn(raft.clone().serve(|_| {}));
+        drop(connect(&address));
+        nodes.push(raft);
+    }
+    // A search would have found node 2 within a second.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let error =
+        Operator::new([format!("127.0.0.1:{one}")], TIMEOUT).create_cluster(&Default::default()).unwrap_err();
+    assert!(error.to_string().contains(&format!("localhost:{wrong}")), "{error}");
+    for raft in nodes {
+        raft.node().shutdown().await;
+    }
 }

@@ -39,9 +39,17 @@ impl Transport for BesideHttp {
         self.own.connect_for_elections(peer, address).await
     }
 
+    fn is_http(&self) -> bool {
+        self.own.is_http()
+    }
+
     /// Asks in all ways at once, because a node that has not started knows only candidates.
     async fn evidence(&self, peer: NodeId, address: &str) -> Result<Evidence, TransportError> {
-        let member = (peer, address.to_owned());
+        if self.is_http() {
+            return self.own.evidence(peer, address).await;
+        }
+        let (member, reaches_http) =
+            ((peer, address.to_owned()), self.found.lock().values().any(Option::is_some));
         let known: Option<String> = self.found.get(peer, address);
         let unsure = || self.settings.candidates(&member).into_iter().chain([address.to_owned()]).collect();
         let candidates: BTreeSet<String> = known.map_or_else(unsure, |it| BTreeSet::from([it]));
@@ -60,7 +68,7 @@ impl Transport for BesideHttp {
                     return Err(TransportError::Refused { peer, address: address.to_owned(), reason });
                 }
                 // If no way works at all, the repairs that can do without evidence must not wait for it.
-                Err(error) if error.is_unsupported() && self.found.lock().values().any(Option::is_some) => {}
+                Err(error) if error.is_unsupported() && reaches_http => {}
                 Err(error) => errors.push(error.to_string()),
             }
         }

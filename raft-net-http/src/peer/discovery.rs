@@ -3,7 +3,7 @@
 //!
 //! Every second, a node greets each member with its own HTTP address, and receives those that the member has
 //! heard. So the old nodes find a new one without a restart. An address counts only after the right node has
-//! responded there. The first link over HTTP proves that the member list has HTTP addresses, and ends this.
+//! responded there. A transport may wrap ours, so the first link over HTTP ends the search.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -56,6 +56,9 @@ impl Discovery {
         let mut members: BTreeSet<Member> = BTreeSet::new();
         while !node.has_stopped() && !has_http_link() {
             let status = node.status().await;
+            if status.has_http_transport {
+                return;
+            }
             let mut current = BTreeSet::from_iter(status.membership.addresses());
             current.extend(status.addresses);
             current.extend(
@@ -67,9 +70,12 @@ impl Discovery {
             members = current;
             let own =
                 members.iter().filter(|it| it.0 == status.id).find_map(|it| settings.own_address(&it.1));
+            let peers = members.iter().filter(|it| it.0 != status.id);
             if let Some(own) = own {
-                let peers = members.iter().filter(|it| it.0 != status.id);
                 join_all(Vec::from_iter(peers.map(|peer| self.find(peer, &own, &settings, &http)))).await;
+            } else if !settings.members.contains_key(&status.id) {
+                // This node would join with its HTTP address. So it finds nobody, and its errors say why.
+                http.http_addresses.lock().extend(peers.map(|peer| (peer.clone(), None)));
             }
             let _ = timeout(GREET_EVERY, self.has_news.notified()).await;
         }

@@ -39,8 +39,9 @@ static STREAMS: LazyLock<Semaphore> = LazyLock::new(half_of_the_budget);
 /// How long a request waits at its limit. A health check must get this cause before it blames the other node.
 const QUEUE_TIMEOUT: Duration = Duration::from_millis(500);
 
-const UNKNOWN_ADDRESS: &str = "its HTTP server has not responded yet; if another transport uses this \
-                               address, check that the node runs, and that `client_addresses` lists it";
+const UNKNOWN_ADDRESS: &str = "its HTTP server has not responded yet; if it runs behind another transport, \
+                               list both nodes in `members` and `client_addresses`, or give them one port in \
+                               `peer_address`";
 
 fn half_of_the_budget() -> Semaphore {
     Semaphore::new(FileBudget::of_this_process().peer_requests() / 2)

@@ -281,6 +281,10 @@ impl Transport for HttpTransport {
         let found = self.http_addresses.get(peer, address);
         self.request_evidence(peer, found.as_deref().unwrap_or(address)).await
     }
+
+    fn is_http(&self) -> bool {
+        true
+    }
 }
 
 type Socket = (WebSocketStream<Box<dyn Connection>>, Opened);

@@ -278,7 +278,8 @@ async fn a_received_snapshot_is_used_only_after_its_adoption<L: SnapshotStorage>
         assert_eq!(receive(&storage, received, 0, b"later").await, 5);
         storage.finish_receive(received).await.expect("the snapshot is complete");
         storage.retain(&[]).await.expect("`retain` succeeds");
-        assert_eq!(read_back(&storage, received.id).await, b"later", "`retain` does not remove it");
+        assert!(storage.open(received.id).await.is_ok(), "`retain` keeps a snapshot that is set aside");
+        assert_eq!(read_back(&storage, received.id).await, b"later", "`retain` does not change it");
         if received == &rejected {
             storage.discard_received(received).await.expect("the snapshot exists");
             assert!(storage.open(received.id).await.is_err(), "the snapshot was discarded");
@@ -292,7 +293,8 @@ async fn a_received_snapshot_is_used_only_after_its_adoption<L: SnapshotStorage>
     storage.retain(&[]).await.expect("`retain` succeeds");
     assert!(storage.open(own.id).await.is_err(), "there is a newer snapshot");
     drop(storage);
-    assert_eq!(open().recover().await.expect("the storage opens again"), Some(adopted));
+    let newest = open().recover().await.expect("the storage opens again");
+    assert_eq!(newest, Some(adopted), "`retain` keeps the newest snapshot, and `recover` returns it");
 }
 
 async fn retain_keeps_the_newest_and_the_listed_snapshots<L: SnapshotStorage>(open: impl Fn() -> L) {

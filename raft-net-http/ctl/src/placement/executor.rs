@@ -214,8 +214,8 @@ impl Executor<'_> {
             self.has_changed = false;
         }
         format!(
-            "{cause}\nstart each new node with an empty directory and the setting `join`, and pass its \
-             `peer_address` if it has one"
+            "{cause}\nstart each new node with an empty directory and the setting `join`, and pass the \
+             address of its transport, such as its `peer_address`"
         )
     }
 
