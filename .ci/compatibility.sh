@@ -151,7 +151,8 @@ step_semver() {
 
 # check_template VERSION: compiles the template of a release with today's crates, as the owner of a copy would.
 check_template() {
-    local copy=$scratch/template-$1
+    # Released templates keep this URL.
+    local copy=$scratch/template-$1 placeholder=file:///path/to/raft-actor
     echo "    the template of $1"
     mkdir "$copy"
     git archive "${releases[$1]}:example-app/template" | tar -x -m -C "$copy"

@@ -106,8 +106,8 @@ pub struct AppendEntries {
     /// The new entries. They have consecutive indexes, starting with `prev_log_id.index + 1`.
     pub entries: Entries,
     /// The receiver may apply the entries through this one. It is at most the leader's commit index. Unlike
-    /// `leaderCommit` in Figure 2, it ends at the last entry that the leader has applied if the cluster has
-    /// [`skip_panics`](crate::Config::skip_panics), which is the default of a `Service`.
+    /// `leaderCommit` in Figure 2, it normally ends at the last entry that the leader has applied if the
+    /// cluster has [`skip_panics`](crate::Config::skip_panics), which is the default of a `Service`.
     pub leader_commit: LogIndex,
     /// The number of the latest round of heartbeats. The reply contains the same number. If a majority
     /// replies, the sender was still the leader when the round began (thesis §6.4).

@@ -43,9 +43,11 @@ impl<S: BatchStateMachine> Node<S> {
             if !status.membership.learners().contains(&learner) {
                 return;
             }
-            // Recording it twice could undo a cancellation. A request for node 0 only probes the leader.
-            let request =
-                MembershipChange::new().promote_when_ready(if is_recorded { NodeId(0) } else { learner });
+            // Recording it twice could undo a cancellation.
+            let request = match is_recorded {
+                true => MembershipChange::probe_of_promotions(),
+                false => MembershipChange::new().promote_when_ready(learner),
+            };
             match self.submit_change(request).await {
                 outcome if outcome == UNSUPPORTED => {
                     is_recorded = false;

@@ -82,7 +82,7 @@ pub(super) async fn lost(
 
 /// Returns the group for which a shard was frozen, or `None` if the source has lost this generation.
 pub(super) async fn frozen_for(router: &Router, source: Target) -> Result<Option<GroupId>, String> {
-    let take: BackupRequest = BackupRequest::Take { backup: 0, consistency: Consistency::Local };
+    let take = BackupRequest::look(Consistency::Local);
     for node in router.members(source.owner.group) {
         match router.send_to_node(node, source, Request::Backup(take.clone())).await {
             Ok(Reply::Copy(CopyInfo { generation, frozen_for: Some(group), .. }))
@@ -102,10 +102,7 @@ pub(super) async fn frozen_for(router: &Router, source: Target) -> Result<Option
 /// Returns whether a member can serve a linearizable read, or leads the group. Reads also fail if the
 /// group is overloaded, and this node may have no connection to the leader.
 async fn has_quorum(router: &Router, group: GroupId, responding: &[NodeId]) -> Result<bool, MapError> {
-    // No group has this shard, so the member takes no copy.
-    let nothing: Target =
-        Target { shard: ShardId(u32::MAX), owner: Owner { generation: 0, group }, waits: false };
-    let read: BackupRequest = BackupRequest::Take { backup: 0, consistency: Consistency::Linearizable };
+    let (nothing, read) = (Target::without_shard(group), BackupRequest::look(Consistency::Linearizable));
     let members: Vec<NodeId> =
         router.members(group).into_iter().filter(|it| responding.contains(it)).collect();
     let deadline: Time = router.runtime().now().after(router.config.request_timeout);

@@ -41,6 +41,11 @@ impl Target {
     /// The target of a request that concerns no shard.
     pub(super) const NODE: Target =
         Target { shard: ShardId(0), owner: Owner { generation: 0, group: MAP_GROUP }, waits: false };
+
+    /// Addresses a group with a shard that no group has, so that the request only probes its members.
+    pub(super) fn without_shard(group: GroupId) -> Target {
+        Target { shard: ShardId(u32::MAX), owner: Owner { generation: 0, group }, waits: false }
+    }
 }
 
 /// A request for one shard.
@@ -131,6 +136,13 @@ pub(super) enum BackupRequest {
     Install { is_first: bool, part: Bytes },
     /// Starts serving that shard. `version` was in force when it was saved.
     Open { checksum: u32, version: u32 },
+}
+
+impl BackupRequest {
+    /// Asks what a member has of a shard. The copy belongs to no backup.
+    pub(super) fn look(consistency: Consistency) -> BackupRequest {
+        BackupRequest::Take { backup: 0, consistency }
+    }
 }
 
 /// The reply of a data group to a command or a read.

@@ -82,6 +82,11 @@ impl MembershipChange {
         Some((NodeId(node.parse().ok()?), address))
     }
 
+    /// Changes nothing, but fails on a leader that can't record a promotion.
+    pub(crate) fn probe_of_promotions() -> MembershipChange {
+        MembershipChange::new().promote_when_ready(NodeId(0))
+    }
+
     pub(crate) fn with_requested_promotion(self, node: NodeId) -> MembershipChange {
         self.set_address(NodeId(0), format!("{REQUEST}{}", node.0))
     }

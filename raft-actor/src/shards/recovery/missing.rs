@@ -213,7 +213,7 @@ pub(super) async fn latest_copy(
 
 /// Asks a group for this generation of a shard, or a later one.
 pub(super) async fn look(router: &Router, shard: ShardId, owner: Owner) -> Outcome {
-    let take = BackupRequest::Take { backup: 0, consistency: Consistency::Linearizable };
+    let take = BackupRequest::look(Consistency::Linearizable);
     router.send_to_group(Target { shard, owner, waits: false }, Request::Backup(take)).await
 }
 

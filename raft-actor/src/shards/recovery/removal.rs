@@ -116,8 +116,7 @@ async fn find(router: &Router, map: &ShardMap, shard: ShardId, placement: Placem
 /// group would have to take a snapshot of each.
 async fn older_groups(router: &Router, map: &ShardMap) -> BTreeSet<GroupId> {
     let is_older = |group| async move {
-        // No group has this shard.
-        let nothing = Target { shard: ShardId(u32::MAX), ..whole(group) };
+        let nothing = Target::without_shard(group);
         let read = look(router, nothing.shard, nothing.owner).await;
         read.err().is_none_or(|error| error.is_unknown_request())
             && router.send_to_group(nothing, Request::Index(None)).await.is_err()

@@ -162,7 +162,7 @@ impl Protocol {
         let prev = peer.next_index().previous();
         let Some(prev_term) = self.log.terms().term_at(prev) else { return };
         // Unlike `leaderCommit` in Figure 2, this can be below the commit index: with `skip_panics`, it ends
-        // at what this leader has applied. A lower value only delays the follower.
+        // at what `leader_first` has cleared. A lower value only delays the follower.
         let leader_commit = self.commit_for(LogIndex(prev.0 + entries.len() as u64));
         let append = AppendEntries {
             term: self.term(),
@@ -309,6 +309,7 @@ impl Protocol {
         self.follow(from);
         self.applying.missed = self.applying.missed.min(request.leader_commit);
         if self.lacks_acknowledged(&request) {
+            // Not in Figure 2, whose disks lose nothing: this node raises its term, and stops voting.
             self.handle_lost_entries(from, request.match_index);
             return;
         }
