@@ -16,7 +16,8 @@ use crate::{book::pages::assert_current, figure_2::read};
 const PAGES: [&str; 5] = ["cli", "configuration", "errors", "http-api", "metrics"];
 
 /// The files that define errors.
-const ERRORS: [&str; 6] = ["error", "membership", "transfer_error", "storage", "node/recovery", "shards/map"];
+const ERRORS: [&str; 6] =
+    ["error", "membership", "transfer_error", "storage", "node/recovery", "shards/state/map"];
 
 /// The tables of settings: the subject of each, and its keys.
 const SETTINGS: [(&str, &str); 12] = [

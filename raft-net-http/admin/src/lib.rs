@@ -129,6 +129,13 @@ impl Admin {
         actions.into_iter().for_each(|action| self.shared.process.add_startup_repair(action));
     }
 
+    /// Omits the notice about the methods that a storage in memory lacks. This is public only for our tests.
+    #[doc(hidden)]
+    pub fn without_missing_methods(self) -> Admin {
+        self.shared.process.omits_missing_methods.get_or_init(|| ());
+        self
+    }
+
     /// Returns the routes for an actix-web application: `App::new().configure(admin.routes())`.
     pub fn routes(&self) -> impl FnOnce(&mut web::ServiceConfig) + Clone + use<> {
         let Admin { shared, guard } = self.clone();

@@ -146,7 +146,7 @@ impl Nodes {
         self.groups.insert(id, groups.clone());
         self.serve(id, None, async move {
             let endpoint = Endpoint::new(CLUSTER, node, groups.inbox());
-            (configure(Admin::for_groups(&groups, &endpoint)), endpoint, groups)
+            (configure(Admin::for_groups(&groups, &endpoint).without_missing_methods()), endpoint, groups)
         });
     }
 
@@ -246,7 +246,7 @@ impl Nodes {
         self.serve(id, tls, async move {
             let node = builder.start().await.expect("the node can start");
             let endpoint = Endpoint::new(CLUSTER, node_id, node.inbox());
-            (Admin::new(&node, &endpoint), endpoint, node)
+            (Admin::new(&node, &endpoint).without_missing_methods(), endpoint, node)
         });
     }
 

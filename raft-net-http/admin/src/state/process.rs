@@ -40,6 +40,7 @@ pub(crate) struct Process {
     /// When the server has mounted the routes.
     pub(super) serving_since: OnceLock<Instant>,
     pub(crate) client_address: OnceLock<crate::ClientAddress>,
+    pub(crate) omits_missing_methods: OnceLock<()>,
 }
 
 impl Process {
@@ -56,6 +57,7 @@ impl Process {
             startup_repairs: Arc::default(),
             serving_since: OnceLock::new(),
             client_address: Default::default(),
+            omits_missing_methods: OnceLock::new(),
         }
     }
 
@@ -156,7 +158,9 @@ impl Process {
                            only behind `at.version`.";
             evidence.notices.insert(ProblemKind::FireIsSlow.name().to_owned(), message.to_owned());
         }
-        evidence.notices.extend(missing_methods(&evidence));
+        evidence
+            .notices
+            .extend(missing_methods(&evidence).filter(|_| self.omits_missing_methods.get().is_none()));
         // A sharded node reports its own settings, which differ from those of group 0.
         if let Some(node) = self.nodes.main_group().filter(|_| evidence.settings.is_empty()) {
             evidence.settings = node.known_config().map(Config::common_settings).unwrap_or_default();
