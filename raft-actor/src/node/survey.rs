@@ -109,7 +109,7 @@ impl Survey {
                     }
                     Ok(Some(Err(error))) => {
                         responses.is_stranger |= error.is_not_a_member(self.node);
-                        responses.is_unsupported |= error.is_unsupported();
+                        responses.has_reached_default |= error.is_unsupported();
                         responses.errors.insert(peer, error.to_string());
                     }
                     _ => _ = responses.errors.insert(peer, format!("node {peer} does not respond")),
@@ -189,11 +189,16 @@ pub(crate) struct Responses {
     errors: BTreeMap<NodeId, String>,
     /// Whether a peer follows a leader whose cluster lacks this node.
     pub(super) is_stranger: bool,
-    /// Whether the transport can't ask any node.
-    pub(crate) is_unsupported: bool,
+    /// Whether a request has reached the default of [`Transport::evidence`].
+    has_reached_default: bool,
 }
 
 impl Responses {
+    /// Returns whether the transport can't ask any node. A `Service` also asks over HTTP.
+    pub(crate) fn is_unsupported(&self) -> bool {
+        self.has_reached_default && self.nodes.is_empty()
+    }
+
     /// Returns the response of each process with this id.
     pub(crate) fn of_node(&self, node: NodeId) -> impl Iterator<Item = &Evidence> {
         self.nodes.iter().filter(move |it| it.0 == node).map(|it| &it.1)
@@ -339,6 +344,12 @@ mod tests {
         assert!(!confirms(|it, _| it.membership = it.membership.clone().with_witness(it.id).unwrap()));
         assert!(!confirms(|it, _| it.membership = it.membership.clone().with_incarnation(NodeId(3), 0)));
         assert!(!confirms(|it, _| it.membership = it.membership.only(it.id).unwrap()), "a second cluster");
+    }
+
+    #[test]
+    fn a_survey_is_unsupported_only_if_no_node_has_responded() {
+        assert!(Responses { has_reached_default: true, ..Responses::default() }.is_unsupported());
+        assert!(!Responses { has_reached_default: true, ..responses(|_, _| ()) }.is_unsupported());
     }
 
     #[test]

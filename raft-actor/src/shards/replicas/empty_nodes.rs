@@ -75,7 +75,7 @@ fn group_in_need(node: NodeId, map: &ShardMap, own: &Evidence, others: &Response
             && process.groups.get(&MAP_GROUP).is_some_and(|it| Some(it.incarnation) != recorded)
             && process.layout.is_some()
     };
-    let may_lack_volume = !others.is_unsupported && !others.of_node(node).any(lacks_only_map);
+    let may_lack_volume = !others.is_unsupported() && !others.of_node(node).any(lacks_only_map);
     let leads = |status: &Status| status.role == Role::Leader;
     let has_leader = |id: &GroupId| others.statuses(*id).chain(own.groups.get(id)).any(leads);
     // A group that has never had a leader has no data, and may need the node for its first election.
