@@ -171,8 +171,8 @@ pub enum Erasure {
 ///   [`StorageError::Contract`] and changes nothing. When the storage begins to receive another snapshot, it
 ///   also deletes the snapshot that was set aside. So at most one snapshot is set aside at any time.
 /// * `open` returns a reader that starts at the first byte. It never returns damaged data: either the reader
-///   fails with an [`std::io::Error`], or `open` fails with [`StorageError::Corrupt`]. `open` also fails for a
-///   missing snapshot.
+///   fails with an [`std::io::Error`], or `open` fails with [`StorageError::Corrupt`]. `open` also fails for
+///   a missing snapshot.
 /// * `discard_received` does not delete an adopted snapshot.
 /// * `retain` removes every snapshot except the newest and those in `ids`.
 /// * Several calls may run at the same time, and do not affect each other.
