@@ -1,6 +1,11 @@
 //! `raftctl init` with real processes, whose settings never change.
 
-use std::{fs, thread, time::Duration};
+use std::{
+    fs,
+    path::Path,
+    thread,
+    time::{Duration, SystemTime},
+};
 
 use raft_harness::any_program::raftctl as run_on;
 use serde_json::json;
@@ -123,6 +128,17 @@ fn shards_are_created_once() {
     no_second_cluster_forms("serve-sharded");
 }
 
+/// Dates the backup with the latest state last, and returns its name. With an interval of seconds, a slow
+/// backup can end after later ones, and `init` then wants consent for each.
+fn save_the_latest_last(share: &Path) -> String {
+    let names = fs::read_dir(share).unwrap().map(|it| it.unwrap().file_name().into_string().unwrap());
+    let index = |name: &str| name.split_once("-index")?.1.split_once('-')?.0.parse::<u64>().ok();
+    let backups = names.filter(|it| it.starts_with("cluster") && it.ends_with(".backup"));
+    let latest = backups.max_by_key(|it| (index(it), it.clone())).unwrap();
+    fs::File::open(share.join(&latest)).unwrap().set_modified(SystemTime::now()).unwrap();
+    latest
+}
+
 fn a_restore_needs_consent_to_lose_data(subcommand: &'static str) {
     let mut cluster = waiting(subcommand, 3);
     let (share, early) = (cluster.path("zürich"), cluster.path("früh.backup").display().to_string());
@@ -142,7 +158,8 @@ fn a_restore_needs_consent_to_lose_data(subcommand: &'static str) {
 
     wipe(&mut cluster, &[1, 2, 3]);
     let last_word = |text: String| text.rsplit(' ').next().unwrap().to_owned();
-    let last = last_word(refusal(&cluster, "init", "backups of an earlier cluster"));
+    let last = save_the_latest_last(&share);
+    assert_eq!(last_word(refusal(&cluster, "init", "backups of an earlier cluster")), last);
     assert_eq!(last_word(refusal(&cluster, &format!("init --restore {early}"), "a later state")), last);
     refusal(&cluster, &format!("init --restore {early}.missing"), "No such file");
     let damaged = cluster.path("damaged");
