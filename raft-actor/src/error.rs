@@ -66,8 +66,8 @@ pub enum WriteError {
         in_force: u32,
     },
     /// The write may have been applied, or may still be applied later.
-    /// What to do: Retry the write in the same session. If the write was not in a session, read the state
-    /// first to find out whether the write was applied.
+    /// What to do: Retry the write with the same idempotency key, or in the same session. If it had
+    /// neither, read the state first to find out whether the write was applied.
     #[error("outcome unknown: the write may have been applied, or may still be applied later")]
     Unknown,
     /// The write was rejected: the node was shut down, or has stopped after an error.
