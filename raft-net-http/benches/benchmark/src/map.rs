@@ -1,4 +1,4 @@
-//! A map in memory. This also compiles with release 0.1.2.
+//! A map in memory.
 
 use std::collections::HashMap;
 

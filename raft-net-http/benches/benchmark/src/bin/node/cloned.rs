@@ -24,5 +24,5 @@ routes!(Service<Map>, |map: &Map, key| map.0.get(key).cloned());
 
 #[tokio::main]
 pub async fn main() -> std::process::ExitCode {
-    serve(Service::start(Map::default()).await).await
+    serve(start!(Service::builder(Map::default()))).await
 }

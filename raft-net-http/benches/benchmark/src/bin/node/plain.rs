@@ -1,4 +1,4 @@
-//! A map in memory. This file also compiles as a program of its own against release 0.1.2, as a baseline.
+//! A map in memory.
 
 #[path = "../../map.rs"]
 pub mod map;
@@ -14,5 +14,5 @@ routes!(Service<Map>, |map: &Map, key| map.entries.get(key).cloned());
 
 #[tokio::main]
 pub async fn main() -> std::process::ExitCode {
-    serve(Service::start(Map::default()).await.with_queries()).await
+    serve(start!(Service::builder(Map::default())).with_queries()).await
 }

@@ -1,4 +1,4 @@
-//! The routes of the three forms without shards. This also compiles with release 0.1.2.
+//! The routes of the three forms without shards.
 
 /// Defines `serve` for a type of service. `$get` looks up a key in its state.
 macro_rules! routes {

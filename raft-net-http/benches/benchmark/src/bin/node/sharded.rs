@@ -8,5 +8,5 @@ use crate::plain::map::Map;
 pub async fn main() -> std::process::ExitCode {
     let groups =
         std::env::var("DATA_GROUPS").map_or(Ok(1), |text| text.parse()).expect("DATA_GROUPS is a number");
-    ShardedService::<Map>::builder().initial_groups(groups).start_or_exit().await.serve(|_| ()).await
+    start!(ShardedService::<Map>::builder().initial_groups(groups)).serve(|_| ()).await
 }

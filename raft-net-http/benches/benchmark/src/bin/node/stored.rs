@@ -27,5 +27,5 @@ routes!(StoreService<Map>, |tables: &View, key| tables.get(MAP, key).expect("the
 
 #[tokio::main]
 pub async fn main() -> std::process::ExitCode {
-    serve(store::builder::<Map>().start_or_exit().await).await
+    serve(start!(store::builder::<Map>())).await
 }
