@@ -76,11 +76,13 @@ use crate::{
 pub(crate) mod built_in;
 pub(crate) mod keys;
 mod new_commands;
+mod opaque_table;
 pub(crate) mod table;
 
 use built_in::BuiltIn;
 pub(crate) use keys::KeyedRequest;
 use new_commands::NewCommands;
+use opaque_table::OpaqueTable;
 use table::Admission;
 pub use table::SessionTable;
 
@@ -339,7 +341,7 @@ impl<O> SessionOutput<O> {
 #[derive(Clone, Debug, Default)]
 pub struct Sessions<S> {
     machine: S,
-    table: SessionTable,
+    table: OpaqueTable,
     /// The number of shards that share [`ALL_ANSWER_BYTES_MAX`], or 0.
     shards: u64,
 }
@@ -347,7 +349,7 @@ pub struct Sessions<S> {
 impl<S: BatchStateMachine> Sessions<S> {
     /// Wraps `machine`. No session is open yet.
     pub fn new(machine: S) -> Sessions<S> {
-        Sessions { machine, table: SessionTable::default(), shards: 0 }
+        Sessions { machine, table: OpaqueTable::default(), shards: 0 }
     }
 
     /// Returns the wrapped state machine.
@@ -387,7 +389,8 @@ impl<S: StateMachine> Sessions<S> {
                     self.table.erase_outputs(at.time, encoding, is_erased);
                 }
                 let output = self.machine.apply(at, command);
-                self.table.applied(write, &output, self.budget());
+                let budget: u64 = self.budget();
+                self.table.applied(write, &output, budget);
                 SessionOutput::Output(output)
             }
             Admission::Answered(output) => output,
@@ -440,13 +443,13 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
 
     fn load_records(&mut self) -> Result<Option<Records>, StateMachineError> {
         let Some(records) = self.machine.load_records()? else { return Ok(None) };
-        self.table = SessionTable::from_records(&records, self.machine.key_records())?;
+        self.table = OpaqueTable::from_records(&records, self.machine.key_records())?;
         Ok(Some(records))
     }
 
     fn return_to_last_commit(&mut self) -> Result<Option<Records>, StateMachineError> {
         let Some(records) = self.machine.return_to_last_commit()? else { return Ok(None) };
-        self.table = SessionTable::from_records(&records, self.machine.key_records())?;
+        self.table = OpaqueTable::from_records(&records, self.machine.key_records())?;
         Ok(Some(records))
     }
 
@@ -548,13 +551,13 @@ fn read_table(
     records: &Records,
     format: KeyRecords,
     reader: &mut dyn io::Read,
-) -> Result<(SessionTable, Records), StateMachineError> {
+) -> Result<(OpaqueTable, Records), StateMachineError> {
     let table = match position_in(records)?.membership.is_first_layout() {
         true => SessionTable::read_first_layout(reader)?,
         false => SessionTable::read_from(reader)?,
     };
     let records = records.clone().into_iter().chain(table.records(format)).collect();
-    Ok((table, records))
+    Ok((OpaqueTable::new(table), records))
 }
 
 impl<S: Queries> Queries for Sessions<S> {

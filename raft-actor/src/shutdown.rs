@@ -77,9 +77,12 @@ impl ShutdownState {
     /// Waits until all actors have stopped, but at most for `patience`. After that, the node counts as
     /// stopped. Most likely, a disk blocks the actors that are still running.
     pub(crate) async fn stopped_within(&self, patience: Duration, runtime: &dyn Runtime) {
-        if timeout(runtime, patience, self.stopped()).await.is_some() {
-            return;
+        if timeout(runtime, patience, self.stopped()).await.is_none() {
+            self.give_up(patience);
         }
+    }
+
+    fn give_up(&self, patience: Duration) {
         self.change(|state| {
             if state.running.is_empty() {
                 return;

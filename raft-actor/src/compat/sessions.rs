@@ -101,11 +101,11 @@ impl SessionTable {
         match command {
             SessionCommand::WithoutSession(command) => return Admission::Apply { command, write: None },
             SessionCommand::Open(limits) => {
-                self.end_oldest_while(|count, _| count >= limits.sessions_max);
+                self.end_oldest_while(&|count, _| count >= limits.sessions_max);
                 self.insert(SessionId(at.id.index.0), Session::new(at, limits));
             }
             SessionCommand::OpenNamed { client: unused_since, .. } => {
-                self.end_oldest_while(|_, last_use| last_use.0 < unused_since);
+                self.end_oldest_while(&|_, last_use| last_use.0 < unused_since);
             }
             SessionCommand::InSession { session, sequence, lowest_awaited, command } => {
                 let write = WriteId { session, sequence, lowest_awaited, encoding: at.encoding };
@@ -119,7 +119,7 @@ impl SessionTable {
     }
 
     /// Ends sessions while `condition` holds for their number and for the last use of the oldest one.
-    fn end_oldest_while(&mut self, condition: impl Fn(u64, LogIndex) -> bool) {
+    fn end_oldest_while(&mut self, condition: &dyn Fn(u64, LogIndex) -> bool) {
         while let Some(oldest) = self.by_expiry.first_entry()
             && condition(self.sessions.len() as u64, oldest.key().1)
         {
@@ -138,7 +138,7 @@ impl SessionTable {
     }
 
     /// Converts all outputs to today's encoding.
-    pub(crate) fn end_first_layout(&mut self, convert: impl Fn(&Bytes) -> Bytes) {
+    pub(crate) fn end_first_layout(&mut self, convert: fn(&Bytes) -> Bytes) {
         for id in self.sessions.keys().copied().collect::<Vec<_>>() {
             self.change(id, |session| {
                 session.answers.values_mut().for_each(|answer| *answer = convert(answer));
