@@ -1,6 +1,8 @@
 //! The bookings, in the store. Their times are seconds since 1970, and `to` is exclusive.
 
 #[cfg(test)]
+mod next_release;
+#[cfg(test)]
 mod simulation;
 #[cfg(test)]
 mod tests;
@@ -13,6 +15,7 @@ use raft_service::{
 };
 use serde::{Deserialize, Serialize};
 
+// ANCHOR: tables
 const BOOKINGS: Table<u64, Row> = Table::new("bookings");
 /// The end of each booking, by its room and its start.
 const BY_ROOM: Table<(String, u64), u64> = Table::new("by_room");
@@ -22,6 +25,7 @@ const EXPIRY: Table<(ClusterTime, u64), ()> = Table::new("expiry");
 const COUNTERS: Table<String, u64> = Table::new("counters");
 const CHANGES: FeedTable<Change> = FeedTable::new("changes", 10_000);
 const WEBHOOK: OutboxTable<Event> = OutboxTable::named("webhook", 100_000);
+// ANCHOR_END: tables
 
 /// The key of the last id in `COUNTERS`.
 const LAST_ID: &str = "booking";
@@ -96,6 +100,7 @@ pub(crate) struct Span {
 pub(crate) struct Rooms;
 
 impl Store for Rooms {
+    // ANCHOR: store
     type Command = Command;
     type Output = Output;
     const TABLES: &[&dyn AnyTable] =
@@ -114,6 +119,7 @@ impl Store for Rooms {
             },
         }
     }
+    // ANCHOR_END: store
 
     // After this output, a retry with the same idempotency key runs the command again.
     fn is_retryable(output: &Output) -> bool {
@@ -126,6 +132,7 @@ impl Store for Rooms {
         tables.insert(COUNTERS, LAST_ID, &last.max(floor))
     }
 
+    // ANCHOR: deadlines
     fn next_deadline(tables: &View) -> StoreResult<Option<ClusterTime>> {
         Ok(tables.range(EXPIRY, ..)?.next().transpose()?.map(|((time, _), ())| time))
     }
@@ -138,6 +145,7 @@ impl Store for Rooms {
         }
         Ok(())
     }
+    // ANCHOR_END: deadlines
 }
 
 fn hold(tables: &mut Transaction, at: Position, customer: String, wanted: NewBooking) -> StoreResult<Output> {
@@ -151,21 +159,25 @@ fn hold(tables: &mut Transaction, at: Position, customer: String, wanted: NewBoo
     let booking = Booking { id, customer: customer.clone(), room: room.clone(), from, to, paid: false };
     let row = Row { booking, expires: Some(expires) };
     tables.insert(COUNTERS, LAST_ID, &id)?;
+    // ANCHOR: hold
     tables.insert(BOOKINGS, &id, &row)?;
     tables.insert(BY_ROOM, &(room.clone(), from), &to)?;
     tables.insert(BY_CUSTOMER, &(customer, id), &())?;
     tables.insert(EXPIRY, &(expires, id), &())?;
     tables.publish(CHANGES, at, &Change { room, from, to, busy: true })?;
+    // ANCHOR_END: hold
     Ok(Ok(row.booking))
 }
 
 fn pay(tables: &mut Transaction, at: Position, mut row: Row) -> StoreResult<Output> {
     if let Some(expires) = row.expires.take() {
         row.booking.paid = true;
+        // ANCHOR: enqueue
         // The event comes first, so that a full outbox leaves the tables unchanged.
         if tables.enqueue(WEBHOOK, at, &Event::Confirmed(row.booking.clone()))?.is_err() {
             return Ok(Err(Refusal::TryLater));
         }
+        // ANCHOR_END: enqueue
         tables.remove(EXPIRY, &(expires, row.booking.id))?;
         tables.insert(BOOKINGS, &row.booking.id, &row)?;
     }

@@ -19,6 +19,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[tokio::main]
 async fn main() -> ExitCode {
+    // ANCHOR: main
     let own = [login::SETTINGS, Webhook::SETTINGS].concat();
     let builder = store::builder::<Rooms>().defaults(Defaults::V2).default_setting("http_workers", "auto");
     let (builder, (login, webhook)) = builder.read_settings(&own, |it| (login::read(it), Webhook::read(it)));
@@ -27,4 +28,5 @@ async fn main() -> ExitCode {
         webhook.clone().send(event)
     });
     routes::serve(raft, login).await
+    // ANCHOR_END: main
 }

@@ -110,7 +110,9 @@ async fn mine(
 ) -> Result<Json<Page>, Error> {
     let (after, limit) = (paging.after.unwrap_or(0), paging.limit.unwrap_or(20));
     require((1..=100).contains(&limit), "`limit` must be 1 to 100")?;
+    // ANCHOR: read
     let items = raft.read(move |tables| machine::bookings_of(tables, &user, after, limit)).await??;
+    // ANCHOR_END: read
     Ok(Json(Page { next: items.get(limit - 1).map(|last| last.id), items }))
 }
 
@@ -142,6 +144,8 @@ async fn events(
     after: LastEventId,
 ) -> Result<EventStream, Error> {
     check_room(&room)?;
+    // ANCHOR: follow
     let select = move |event: FeedEvent<Change>| (event.value.room == room).then_some(event.value);
     Ok(EventStream::new(raft.follow(after.number()).await, select))
+    // ANCHOR_END: follow
 }

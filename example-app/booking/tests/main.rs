@@ -1,5 +1,7 @@
 //! Tests the API on real processes.
 
+mod guide;
+
 use std::{io::Write, net::TcpStream, process::Command, time::Duration};
 
 use raft_harness::{
@@ -15,7 +17,11 @@ fn start(count: usize) -> Processes {
     let mut nodes = Processes::new(count);
     for node in nodes.nodes() {
         let mut command = Command::new(env!("CARGO_BIN_EXE_booking"));
-        command.args(["--api-users=ada=ada-token,bob=bob-token", "--webhook=stderr", "--deployment=test"]);
+        command.args([
+            "--api-users=ada=ada-token,bob=bob-token",
+            "--webhook=stderr",
+            "--deployment=rooms-dev",
+        ]);
         command.args(nodes.node_flags(node, count));
         nodes.spawn(node, command).unwrap();
     }

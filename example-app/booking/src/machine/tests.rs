@@ -1,6 +1,9 @@
 //! Tests the rules on a store without a node.
 
-use raft_service::{ClusterTime, StateMachine, store::Standalone};
+use raft_service::{
+    ClusterTime, StateMachine,
+    store::{Standalone, StoreResult},
+};
 
 use super::{
     BOOKINGS, Command, EXPIRIES_MAX, NewBooking, Refusal, Rooms, Span, WEBHOOK, busy,
@@ -8,16 +11,16 @@ use super::{
 };
 
 /// Holds the room `a` for ten seconds.
-fn hold(customer: &str, from: u64, to: u64) -> Command {
+pub(super) fn hold(customer: &str, from: u64, to: u64) -> Command {
     let wanted = NewBooking { room: "a".into(), from, to, hold_seconds: 10 };
     Command::Hold { customer: customer.into(), wanted }
 }
 
-fn pay(customer: &str, id: u64) -> Command {
+pub(super) fn pay(customer: &str, id: u64) -> Command {
     Command::Pay { customer: customer.into(), id }
 }
 
-fn cancel(customer: &str, id: u64) -> Command {
+pub(super) fn cancel(customer: &str, id: u64) -> Command {
     Command::Cancel { customer: customer.into(), id }
 }
 
@@ -38,6 +41,19 @@ fn bookings_may_touch_but_not_overlap() {
     let spans = busy(&store.view(), "a", Span { from: 10, to: 21 }, 9).unwrap();
     assert_eq!(spans, [Span { from: 10, to: 20 }, Span { from: 20, to: 25 }]);
 }
+
+// ANCHOR: unit
+#[test]
+fn a_hold_ends_at_its_deadline() -> StoreResult<()> {
+    let mut store = Standalone::<Rooms>::new();
+    store.apply_at(ClusterTime(0), hold("ada", 0, 1))?.unwrap();
+    store.advance_to(ClusterTime(9_999))?;
+    assert!(store.view().get(BOOKINGS, &1)?.is_some());
+    store.advance_to(ClusterTime(10_000))?;
+    assert!(store.view().get(BOOKINGS, &1)?.is_none());
+    Ok(())
+}
+// ANCHOR_END: unit
 
 #[test]
 fn only_its_customer_pays_or_cancels_a_booking() {

@@ -1,4 +1,4 @@
-//! The guide's sample for deadlines, and what health says about a backlog.
+//! Deadlines that fill an outbox, and what health says about a backlog.
 
 use std::time::Duration;
 
@@ -10,7 +10,6 @@ use raft_service::{
 use super::start;
 use crate::support::{connect, eventually, exchange, settings};
 
-// ANCHOR: deadlines
 const ENDS: Table<String, ClusterTime> = Table::new("ends");
 const EXPIRY: Table<(ClusterTime, String), ()> = Table::new("expiry");
 const MAILS: OutboxTable<String> = OutboxTable::named("mails", 1000);
@@ -58,9 +57,7 @@ impl Store for Subscriptions {
         Ok(())
     }
 }
-// ANCHOR_END: deadlines
 
-// ANCHOR: unit
 #[test]
 fn a_subscription_ends_at_its_deadline() -> StoreResult<()> {
     let mut store = Standalone::<Subscriptions>::new();
@@ -71,7 +68,6 @@ fn a_subscription_ends_at_its_deadline() -> StoreResult<()> {
     assert!(store.view().get(ENDS, "ann")?.is_none());
     Ok(())
 }
-// ANCHOR_END: unit
 
 #[test]
 fn a_backlog_leaves_commands_room_and_ends_no_renewed_subscription() -> StoreResult<()> {

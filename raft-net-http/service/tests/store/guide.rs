@@ -1,4 +1,4 @@
-//! The samples of the guide: own keys, a secondary index and the simulator.
+//! Own keys, a secondary index and the simulator.
 
 use std::time::Duration;
 
@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{ITEMS, count};
 
-// ANCHOR: index
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 struct OrderId(u64);
 newtype_key!(OrderId(u64));
@@ -41,7 +40,6 @@ fn put_order(tables: &mut Transaction, id: OrderId, order: Option<Order>) -> Sto
 fn orders_of(tables: &View, customer: &str) -> StoreResult<Vec<OrderId>> {
     tables.starting_with(BY_CUSTOMER, customer)?.rev().map(|row| Ok(row?.0.2)).collect()
 }
-// ANCHOR_END: index
 
 struct Orders;
 
@@ -118,7 +116,6 @@ fn an_error_undoes_only_its_own_command() {
     assert_eq!(count(&store.view(), "apple"), 1);
 }
 
-// ANCHOR: simulation
 struct Customers;
 
 impl Workload for Customers {
@@ -143,7 +140,6 @@ impl Workload for Customers {
 fn the_orders_survive_faults() {
     store::simulation(Customers).check(1..=3);
 }
-// ANCHOR_END: simulation
 
 #[test]
 fn a_simulated_store_survives_the_faults_of_its_disk() {
@@ -173,13 +169,11 @@ impl<const VERSION: u32, const WAITS: bool> Store for Build<VERSION, WAITS> {
         if VERSION == 2 && !WAITS {
             return put_order(tables, id, order);
         }
-        // ANCHOR: add_index
         match order {
             order if at.version >= 2 => put_order(tables, id, order),
             Some(order) => tables.insert(ORDERS, &id, &order),
             None => tables.remove(ORDERS, &id).map(drop),
         }
-        // ANCHOR_END: add_index
     }
 }
 
