@@ -41,7 +41,6 @@ programs! {
     tutorial_5: "tutorial/5/src/main.rs",
     tutorial_6: "tutorial/6/src/main.rs",
     tutorial_6_producer: "tutorial/6/src/bin/producer.rs",
-    tutorial_6_worker: "tutorial/6/src/bin/worker.rs",
     tutorial_7_producer: "tutorial/7/src/bin/producer.rs",
     tutorial_9: "tutorial/9/src/main.rs",
 }

@@ -48,9 +48,10 @@ fn the_template_and_the_tutorial_have_the_production_setup() {
         assert_eq!(production.remove(name).as_deref(), Some(value), "{name}");
     }
     assert!(read(PRODUCTION).starts_with(&read("example-app/template/node.toml")));
-    for file in ["example-app/template/node.toml", "docs/tutorial/7/machine1/node.toml"] {
-        assert_eq!(setup_in(file), production, "{file}");
-    }
+    assert_eq!(setup_in("example-app/template/node.toml"), production);
+    let mut tutorial = setup_in("docs/tutorial/7/machine1/node.toml");
+    tutorial.remove("api_users");
+    assert_eq!(tutorial, production);
 }
 
 /// After a change of the data path, all nodes look new, so the command would create an empty cluster.

@@ -9,7 +9,7 @@ mod chapter_4;
 #[expect(dead_code, reason = "only its simulation runs here")]
 #[path = "../tutorial/5/src/main.rs"]
 mod chapter_5;
-#[expect(unreachable_pub, reason = "in the tutorial, this module is a library")]
+#[expect(dead_code, unreachable_pub, reason = "in the tutorial, this module is a library")]
 #[path = "../tutorial/6/src/lib.rs"]
 mod chapter_6;
 

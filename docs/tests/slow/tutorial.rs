@@ -169,12 +169,22 @@ fn the_queue_of_chapter_5_is_upgraded_while_jobs_are_added() {
 }
 
 #[test]
-fn the_producer_of_chapter_6_adds_each_job_once_although_its_node_dies() {
-    check_session(program("tutorial-6"), &session_of(&read("docs/src/tutorial/clients.md")));
+fn the_queue_of_chapter_6_refuses_strangers_and_adds_each_job_once_although_its_nodes_die() {
+    let more = r#"$ grep -c 'has exited' 'output dev'
+3
+$ write() { raftctl write --login-file <(echo "$1") "$2"; }
+$ write admin-token '{"AddUrgent":"pay"}'
+"502: pay"
+$ write ada-token '{"Take":{"secs":600,"nanos":0}}'
+"502: pay"
+$ write ada-token '{"Done":"502: pay"}'
+"done"
+"#;
+    check_session(program("tutorial-6"), &(session_of(&read("docs/src/tutorial/clients.md")) + more));
 }
 
 #[test]
-fn the_queue_of_chapter_7_runs_on_three_machines_and_refuses_strangers() {
+fn the_queue_of_chapter_7_runs_on_three_machines_and_lets_no_user_operate_it() {
     check_session(program("tutorial-6"), &session_of(&read("docs/src/tutorial/three-machines.md")));
 }
 
@@ -186,9 +196,15 @@ fn the_queue_of_chapter_8_heals_a_lost_disk_and_gets_its_jobs_back_from_a_backup
 #[test]
 fn the_replay_of_chapter_9_finds_both_bugs() {
     let more = "$ cargo run -q -- export - <today.backup | cargo run -q -- import - --out again 2>&1\n\
+                (idempotency keys): 2 rows before, 2 after\n\
                 jobs: 2 rows before, 2 after\n\
                 saved again: [..]\n\
                 $ cargo run -q -- replay copy >/dev/null 2>&1; echo $?; ls | grep -c data\n1\n0\n\
                 $ cargo run -q -- --help | grep -c 'export, import and replay'\n1\n";
     check_session(program("tutorial-6"), &(session_of(&read("docs/src/tutorial/rehearse.md")) + more));
+}
+
+#[test]
+fn the_template_starts_as_chapter_10_shows() {
+    check_session(env!("CARGO_BIN_EXE_template"), &session_of(&read("docs/src/tutorial/template.md")));
 }

@@ -27,13 +27,19 @@ cargo() {
     esac
 }
 
+# `raftctl dev OPTIONS -- cargo run` returns when the cluster is ready.
 raftctl() {
-    "$RAFTCTL" "$@"
+    if [[ $* = dev*" -- cargo run" ]]; then
+        dev_cluster "${@:2:$#-4}"
+    else
+        "$RAFTCTL" "$@"
+    fi
 }
 
 # Runs `raftctl dev` with the program in the background. At the end, waits until its nodes have stopped.
 dev_cluster() {
-    "$RAFTCTL" dev -- "$PROGRAM" >"output dev" 2>&1 &
+    "$RAFTCTL" dev "$@" -- "$PROGRAM" >"output dev" 2>&1 &
+    dev=$!
     trap "kill $!; wait" EXIT
     for _ in {1..600}; do
         grep -qs "can lose" "output dev" && return
@@ -49,10 +55,18 @@ configure_nodes() {
     done
 }
 
+# Starts these nodes of chapter 2.
+start_nodes() {
+    for n; do
+        cargo run -- --config node$n.toml >/dev/null
+    done
+}
+
 # Creates the directories of chapter 7.
 prepare_machines() {
     raftctl certs new --cluster 1 --node={1,2,3}=127.0.0.1 >/dev/null
-    mkdir machine{1,2,3} backups
+    mkdir machine{1,2,3} backups public
+    cp certs/client/ca.pem public
     for n in 1 2 3; do
         cp -r certs/node-$n machine$n/certs
         sed "s/^node_id = 1/node_id = $n/; /address =/s/001/00$n/" \
@@ -60,9 +74,30 @@ prepare_machines() {
     done
 }
 
-# `pkill -9 -f 'jobqueue --config node2'` kills node 2. This function kills only nodes of this test, not other
-# programs with the same name.
+# Starts these nodes of chapter 7.
+start_machines() {
+    for n; do
+        cd machine$n
+        cargo run -- --config node.toml >/dev/null
+        cd ..
+    done
+}
+
+# Creates the cluster of chapter 7, without jobs.
+create_cluster() {
+    prepare_machines
+    start_machines 1 2 3
+    raftctl --certs certs/operator init >created.txt
+    raftctl --certs certs/operator health --wait 1m >healthy.txt
+}
+
+# `pkill -9 -f 'jobqueue --config node2'` kills node 2, and `pkill -9 jobqueue` all nodes of `raftctl dev`.
+# This function kills only nodes of this test, not other programs with the same name.
 pkill() {
+    if [ "$2" = jobqueue ]; then
+        kill "$1" $(cat /proc/"$dev"/task/*/children)
+        return
+    fi
     tr -dc 0-9 <<<"${*:2}" >killed
     local process
     process=$(<"process $(<killed)")

@@ -7,7 +7,6 @@ use std::{
 use raft_service::{ClusterTime, Defaults, Error, ErrorKind, Position, Service, StateMachine, tokio, web};
 use serde::{Deserialize, Serialize};
 
-// ANCHOR: command
 /// The requests of clients.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 enum Command {
@@ -15,10 +14,11 @@ enum Command {
     /// Takes a job for this long.
     Take(Duration),
     Done(String),
+    // ANCHOR: command
     /// Adds a job before all others. New in version 2.
     AddUrgent(String),
+    // ANCHOR_END: command
 }
-// ANCHOR_END: command
 
 /// The waiting jobs, oldest first. Each has a number.
 #[derive(Default, Serialize, Deserialize)]

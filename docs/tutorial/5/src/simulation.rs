@@ -20,9 +20,7 @@ impl Workload for Clients {
         match chance.below(5) {
             0 => Operation::Read(()),
             1 => Operation::Write(Command::Take(Duration::from_secs(chance.below(5)))),
-            // ANCHOR: urgent
             2 => Operation::Write(Command::AddUrgent(format!("urgent task {number}"))),
-            // ANCHOR_END: urgent
             _ => Operation::Write(Command::Add(format!("task {number}"))),
         }
     }

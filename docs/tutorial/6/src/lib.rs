@@ -3,7 +3,7 @@ use std::{
     time::Duration,
 };
 
-use raft_service::{ClusterTime, Position, Queries, StateMachine};
+use raft_service::{ClusterTime, Error, ErrorKind, Position, Queries, StateMachine};
 use serde::{Deserialize, Serialize};
 
 /// The requests of clients.
@@ -13,6 +13,8 @@ pub enum Command {
     /// Takes a job for this long.
     Take(Duration),
     Done(String),
+    /// Adds a job before all others. New in version 2.
+    AddUrgent(String),
 }
 
 /// The waiting jobs, oldest first. Each has a number.
@@ -30,6 +32,17 @@ impl StateMachine for Queue {
     type Command = Command;
     type Output = String;
 
+    fn version(&self) -> u32 {
+        2
+    }
+
+    fn since(command: &Command) -> u32 {
+        match command {
+            Command::AddUrgent(_) => 2,
+            _ => 1,
+        }
+    }
+
     fn apply(&mut self, at: Position, command: Command) -> String {
         match command {
             Command::Add(text) => {
@@ -42,6 +55,12 @@ impl StateMachine for Queue {
                 let Some(job) = self.jobs.pop_front() else { return "no job".to_owned() };
                 self.taken.insert(job.clone(), at.time.after(lease));
                 self.lease_ends.insert((at.time.after(lease), job.clone()));
+                job
+            }
+            Command::AddUrgent(text) => {
+                self.last_number += 1;
+                let job = format!("{}: {text}", self.last_number);
+                self.jobs.push_front(job.clone());
                 job
             }
             Command::Done(job) => match self.taken.get(&job) {
@@ -68,11 +87,9 @@ impl StateMachine for Queue {
     }
 }
 
-// ANCHOR: queries
-/// The questions of clients.
+// ANCHOR: requests
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Query {
-    /// How many jobs are waiting?
     Waiting,
 }
 
@@ -86,7 +103,18 @@ impl Queries for Queue {
         }
     }
 }
-// ANCHOR_END: queries
+
+pub fn command_of(user: String, command: Command) -> Result<Command, Error> {
+    if matches!(command, Command::AddUrgent(_)) && user != "admin" {
+        return Err(Error::new(ErrorKind::Forbidden, "only admin adds urgent jobs"));
+    }
+    Ok(command)
+}
+
+pub fn query_of(_user: String, query: Query) -> Result<Query, Error> {
+    Ok(query)
+}
+// ANCHOR_END: requests
 
 #[cfg(test)]
 mod simulation;

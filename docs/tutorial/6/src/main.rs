@@ -1,10 +1,17 @@
+mod login;
+
 use std::process::ExitCode;
 
-use jobqueue::Queue;
 use raft_service::{Defaults, Service, tokio};
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let raft = Service::builder(Queue::default()).defaults(Defaults::V2).start_or_exit().await;
-    raft.with_client_routes().with_queries().serve(|_| {}).await
+    let builder = Service::builder(jobqueue::Queue::default()).defaults(Defaults::V2);
+    let (builder, login) = builder.read_settings(login::SETTINGS, login::read);
+    let raft = builder.start_or_exit().await;
+    raft.with_login(login)
+        .with_write_requests(jobqueue::command_of)
+        .with_query_requests(jobqueue::query_of)
+        .serve(|_| {})
+        .await
 }

@@ -17,9 +17,10 @@ impl Workload for Clients {
     }
 
     fn next(&self, _client: u64, number: u64, chance: &mut Chance) -> Operation<Command, ()> {
-        match chance.below(4) {
+        match chance.below(5) {
             0 => Operation::Read(()),
             1 => Operation::Write(Command::Take(Duration::from_secs(chance.below(5)))),
+            2 => Operation::Write(Command::AddUrgent(format!("urgent task {number}"))),
             _ => Operation::Write(Command::Add(format!("task {number}"))),
         }
     }

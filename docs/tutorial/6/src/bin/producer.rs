@@ -1,12 +1,13 @@
-use std::error::Error;
+use std::{env, error::Error};
 
 use jobqueue::{Command, Queue};
-use raft_service::{Client, ClientConfig, connect, tokio};
+use raft_service::{Client, ConnectOptions, connect, tokio};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let nodes = [1, 2, 3].map(|n| format!("127.0.0.1:700{n}"));
-    let queue: Client<Queue> = connect(nodes, ClientConfig::default()).await?;
+    let options = ConnectOptions::default().with_login(|| async { env::var("TOKEN") });
+    let queue: Client<Queue> = connect(nodes, options).await?;
     for n in 1..=500 {
         queue.write(Command::Add(format!("mail {n}"))).await?;
     }
