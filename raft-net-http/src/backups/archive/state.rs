@@ -133,7 +133,8 @@ impl State {
 
     /// Judges the files of all nodes in this history. `backups` are ordered by index.
     pub(super) fn survey(&mut self, coverage: &Coverage, backups: &[Name], now: Instant) {
-        let end: LogIndex = self.position().max(backups.last().map_or(LogIndex(0), |it| it.index));
+        // A new backup is usually ahead of the files. The log still has those entries, so they are no gap.
+        let end: LogIndex = self.position();
         let is_chained = |backup: &&Name| coverage.end_from(backup.index) >= end;
         self.start_seconds = backups.iter().find(is_chained).map(|backup| backup.seconds);
         // A backup from before the first file shows no gap.

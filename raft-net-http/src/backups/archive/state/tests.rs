@@ -66,6 +66,14 @@ fn the_files_of_another_node_close_a_gap() {
 }
 
 #[test]
+fn a_backup_ahead_of_the_files_is_no_gap() {
+    let mut scene = Scene::new();
+    scene.save_backup(105);
+    assert_eq!(scene.at(1, 95), (None, false));
+    assert_eq!(scene.report(), (Some(10), vec![]));
+}
+
+#[test]
 fn a_backup_repairs_a_gap_and_leaves_a_notice_and_the_next_gap_waits_for_the_hour() {
     let mut scene = Scene::new();
     assert_eq!(
