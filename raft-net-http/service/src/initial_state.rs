@@ -80,22 +80,22 @@ impl InitialState {
             |bytes: &[u8]| hash(bytes).filter(|it| (1..DECODINGS).all(|_| hash(bytes) == Some(*it)));
         let compare = |stored: &[u8], own: &[u8], is_same_build: bool| {
             let recoded = recode(own)?;
-            let (text, is_capacity) = match difference(&recoded, &recode(stored)?) {
+            let (text, is_refused) = match difference(&recoded, &recode(stored)?) {
                 Some(offset) => {
                     let fault =
                         Fault::at(&recoded, offset, "initial state differs from that of the last start");
-                    (fault.to_string(), recoded[..offset].ends_with(b"capacity"))
+                    (fault.to_string(), !is_same_build || recoded[..offset].ends_with(b"capacity"))
                 }
                 None if stable_hash(own)? == stable_hash(stored)? => return None,
                 None => {
                     ("initial state has a list in another order than at the last start".to_owned(), false)
                 }
             };
-            // A value such as the time of the start must not prevent a mere restart, unless a snapshot would
-            // make it permanent on this node alone.
+            // The time of the start must not prevent a restart, and a list from a hash set no upgrade. Only a
+            // snapshot would make such a value permanent on this node alone.
             Some(Change {
                 text,
-                affects_replay: !is_same_build || is_capacity || settings.raft.initial_snapshot,
+                affects_replay: is_refused || settings.raft.initial_snapshot,
                 is_in_use: has_first_entry(data),
             })
         };

@@ -101,6 +101,18 @@ async fn the_check_sees_the_order_of_a_list_but_not_that_of_a_set_and_its_notice
     serving(raft, |_| {}, |address| await_notice(address, "can get other results")).await;
 }
 
+/// Release 0.1.5 starts a program that collects such a list from a hash set.
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_stored_initial_state_another_order_is_only_a_notice() {
+    let data = tempfile::tempdir().unwrap();
+    let raft = office::<0>(data.path(), &[]).start().await.unwrap();
+    raft.write("ada".into()).await.unwrap();
+    raft.node().shutdown().await;
+    change_build(data.path());
+    let raft = office::<5>(data.path(), &[]).start().await.unwrap();
+    serving(raft, |_| {}, |address| await_notice(address, "list in another order")).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn no_build_and_no_new_machine_changes_the_stored_state_of_a_new_or_an_older_cluster() {
     for first_flags in [&[STORED][..], &[]] {
