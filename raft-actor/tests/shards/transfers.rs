@@ -145,6 +145,20 @@ fn deliveries_continue_after_a_backup_is_cancelled_loses_its_node_or_stalls() {
 }
 
 #[test]
+fn deliveries_continue_on_a_node_that_is_out_of_reach_at_the_end_of_a_backup() {
+    simulate(1, async |simulator| {
+        let (cluster, node) = start(&simulator, deliver).await;
+        let backup = half_done(&cluster, &node).await;
+        cluster.network.cut(NodeId(1), NodeId(2));
+        drop(backup);
+        cluster.sleep(3000).await;
+        cluster.network.repair(NodeId(1), NodeId(2));
+        cluster.sleep(4000).await;
+        assert_eq!(total(&node).await, 0);
+    });
+}
+
+#[test]
 fn an_event_that_arrives_during_a_backup_stays_in_its_outbox() {
     static ARRIVALS: Semaphore = Semaphore::const_new(0);
     simulate(1, async |simulator| {

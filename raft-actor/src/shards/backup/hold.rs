@@ -108,7 +108,30 @@ impl Lease {
                 break;
             }
         }
-        self.ask_all(Duration::ZERO).await;
+        self.release().await;
+    }
+
+    /// Asks each node until it responds, or until its hold has expired by itself.
+    async fn release(&self) {
+        let (runtime, mut held) = (self.router.runtime(), self.nodes());
+        let expiry = runtime.now().after(self.duration);
+        let has_failed = |outcome: &Outcome| outcome.as_ref().is_err_and(|it| !it.is_unknown_request());
+        loop {
+            let replies = self.ask(held, Duration::ZERO).await.into_iter();
+            held = replies.filter(|it| it.1.as_ref().is_none_or(has_failed)).map(|it| it.0).collect();
+            if held.is_empty() || runtime.now() > expiry || self.is_stopping() {
+                return;
+            }
+            sleep(runtime, RENEW_EVERY).await;
+        }
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.router.map_node.has_stopped() || self.router.peers.is_closed()
+    }
+
+    fn nodes(&self) -> Vec<NodeId> {
+        self.router.peers.others().into_iter().chain([self.router.groups.id()]).collect()
     }
 
     async fn reach_leaders(&self, duration: Duration) -> Result<(), String> {
@@ -121,11 +144,11 @@ impl Lease {
     /// Returns whether the backup can continue without a further response.
     async fn renew(&self, duration: Duration) -> Result<bool, String> {
         lock(&self.state).check()?;
-        if self.router.map_node.has_stopped() || self.router.peers.is_closed() {
+        if self.is_stopping() {
             return Err("this node is stopping".to_owned());
         }
         let asked = self.router.runtime().now();
-        let replies = self.ask_all(duration).await;
+        let replies = self.ask(self.nodes(), duration).await;
         let mut state = lock(&self.state);
         let led = BTreeSet::from_iter(replies.into_iter().flat_map(|(node, it)| state.record(node, it)));
         let groups = BTreeSet::from_iter(self.router.map.get().shards.iter().map(|it| it.group));
@@ -140,7 +163,7 @@ impl Lease {
         state.check().map(|()| state.misses == 0 || !state.is_required)
     }
 
-    async fn ask_all(&self, duration: Duration) -> Vec<(NodeId, Option<Outcome>)> {
+    async fn ask(&self, nodes: Vec<NodeId>, duration: Duration) -> Vec<(NodeId, Option<Outcome>)> {
         let millis = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let (router, request) = (&self.router, Request::Hold { backup: self.backup, millis });
         // A dead follower must cost little time, but a busy leader must get enough.
@@ -150,7 +173,7 @@ impl Lease {
             let sent = router.send_to_node(node, Target::NODE, request.clone());
             async move { (node, timeout(router.runtime(), time, sent).await) }
         };
-        join_all(router.peers.others().into_iter().chain([router.groups.id()]).map(ask)).await
+        join_all(nodes.into_iter().map(ask)).await
     }
 }
 
