@@ -13,7 +13,10 @@ export class NoResult extends Error {
     key: string | null;
 
     constructor(key: string | null, cause: unknown) {
-        super(`the request${key ? ` with the key ${key}` : ""} has no result; the last cause is ${cause}`, { cause });
+        // Node's `fetch` names the reason, such as an unknown CA, only in the error's own cause.
+        const inner = (cause as any)?.cause;
+        const text = inner instanceof Error ? `${cause} (${inner})` : `${cause}`;
+        super(`the request${key ? ` with the key ${key}` : ""} has no result; the last cause is ${text}`, { cause });
         this.key = key;
     }
 }

@@ -170,7 +170,7 @@ fn a_node_does_not_start_with_the_certificate_of_another_node() {
     let folder = certificates(CLUSTER).join("node-2");
     let error = Tls::load(&folder, CLUSTER, ONE).unwrap_err();
     let expected = "this certificate is for node-2.cluster-77.raft.internal, not for \
-                    node-1.cluster-77.raft.internal";
+                    node-1.cluster-77.raft.internal; it must match `node_id` and `cluster_id`";
     assert_eq!(error.reason, expected);
     let error = Tls::load(folder.join("missing"), CLUSTER, ONE).unwrap_err().to_string();
     assert!(error.contains("ca.pem"), "{error}");

@@ -155,9 +155,9 @@ fn describe_archive(health: &HealthReport) -> Option<String> {
     let best = health.archives.values().max_by_key(|it| (it.last_entry, it.unsaved_entries))?;
     let start = health.archives.values().filter_map(|it| it.start_seconds).min();
     let start = start.and_then(|seconds| OffsetDateTime::from_unix_timestamp(seconds as i64).ok());
-    let start: String = start.map_or("has no unbroken chain from a backup".to_owned(), |it| {
-        format!("reaches back to {}T{:02}:{:02}:{:02}Z", it.date(), it.hour(), it.minute(), it.second())
-    });
+    let Some(at) = start else { return Some("The log archive waits for a backup to begin with.".into()) };
+    let start: String =
+        format!("reaches back to {}T{:02}:{:02}:{:02}Z", at.date(), at.hour(), at.minute(), at.second());
     let seconds: u64 = best.unsaved_seconds + 1;
     Some(match best.unsaved_entries {
         0 => format!("The log archive {start}, and has every entry."),

@@ -298,7 +298,8 @@ impl Current {
         let (now, failed) = (UnixTime::now(), |error: rustls::Error| describe(&error));
         let (names, name): (Names, String) = (Names::of(&certificates.chain), node_name(cluster, node));
         if !names.contains(&name) {
-            return Err(format!("this certificate is for {}, not for {name}", names.describe()));
+            let advice = "it must match `node_id` and `cluster_id`";
+            return Err(format!("this certificate is for {}, not for {name}; {advice}", names.describe()));
         }
         check(&certificates, now).map_err(failed)?;
         Ok(Current {

@@ -120,6 +120,7 @@ async fn a_replay_passes_no_missing_or_damaged_file() {
     assert_refused(replay(&["--until", &(last + 9).to_string()]), &["at most"]);
     assert_refused(replay(&["--until-time", "2099-01-01T00:00:00Z"]), &["the archive ends at"]);
     assert_refused(replay(&["--until-time", "2001-01-01T00:00:00Z"]), &["begin at"]);
+    assert_refused(replay(&["--until-time", "2001-01-01T00:00:00,123456789+00:00"]), &["begin at"]);
     assert_refused(replay(&["--until-time", "2099-01-01T00:00:00"]), &["offset"]);
     let file = named(&backups, "log")
         .into_iter()
@@ -270,6 +271,19 @@ async fn format_1_is_replayed_and_another_build_needs_consent() {
     let raft = folder.restore(house::<Buggy>(), "undo").await;
     assert_eq!(raft.write(bid("vase", "c", 150)).await.unwrap(), Some("a".to_owned()));
     raft.node().shutdown().await;
+}
+
+#[test]
+fn a_replay_says_which_earlier_entries_it_may_lack() {
+    let replay = |flags: &[&str]| {
+        house::<Buggy>().run_with(&[&["replay", FIXTURE], flags].concat(), &mut Vec::new()).unwrap()
+    };
+    assert!(replay(&[]).contains("add later entries within `archive_interval`"));
+    let lines = values(&house::<Buggy>().run(&["replay", FIXTURE]).unwrap());
+    let noted = lines[4]["time"].as_str().unwrap();
+    let between = format!("{}{:03}Z", &noted[..20], noted[20..23].parse::<u32>().unwrap() + 1);
+    assert!(!replay(&["--until-time", noted]).contains("--until is exact"));
+    assert!(replay(&["--until-time", &between]).contains("--until is exact"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

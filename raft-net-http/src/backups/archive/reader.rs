@@ -121,7 +121,10 @@ impl Archive {
             self.check_idle(mark, next)?;
         }
         let time: String = shown(mark.to_ms.min(time_ms));
-        Ok((mark.index, format!("chose entry {}, which was the last one at {time}", mark.index)))
+        let is_exact: bool = mark.to_ms >= time_ms || distant_next.is_some();
+        let hint =
+            if is_exact { "" } else { "\nthe next entries can precede your time, too; --until is exact" };
+        Ok((mark.index, format!("chose entry {}, which was the last one at {time}{hint}", mark.index)))
     }
 
     /// Reads few files if the clocks are right, and otherwise all those whose dates contradict each other.

@@ -97,7 +97,8 @@ impl Timeline {
 
 /// Returns milliseconds since 1970. Without an offset, a time would depend on the machine.
 pub fn parse_time(text: &str) -> Result<u64, String> {
-    let time = OffsetDateTime::parse(text.trim(), &Rfc3339).ok();
+    // ISO 8601 also allows a comma before the fraction, and `date -Ins` prints one.
+    let time = OffsetDateTime::parse(&text.trim().replace(',', "."), &Rfc3339).ok();
     time.and_then(|time| u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok()).ok_or_else(|| {
         "write a time with seconds and its offset from UTC, such as 2027-01-04T15:30:00+01:00 or \
          2027-01-04T14:30:00Z"

@@ -37,6 +37,7 @@ for (const response of [[303], [410, '{"done":"yes"}'], [409, '{"done":"maybe"}'
 }
 await assert.rejects(call([], { json: 1 }, { token: () => new Promise(() => {}), attemptMs: 50, deadlineMs: 50 }), NoResult);
 await assert.rejects(call([], { signal: AbortSignal.abort() }, { token: () => new Promise(() => {}) }), NoResult);
+assert.match(new NoResult(null, new TypeError("fetch failed", { cause: new Error("unknown CA") })).message, /unknown CA/);
 let refreshes = 0;
 const failsOnce = () => (++refreshes === 2 ? Promise.reject(new Error("no token")) : "a");
 assert.equal((await call([[401], [409]], { json: 1 }, { token: failsOnce })).status, 409);

@@ -93,7 +93,8 @@ impl Replay<'_> {
                     .heads(end, end)
                     .time_of(end)
                     .map_or(String::new(), |it| format!(", from about {it}"));
-                Ok((end, format!("chose entry {end}, the last one in the archive{time}")))
+                let hint = "running nodes add later entries within `archive_interval`";
+                Ok((end, format!("chose entry {end}, the last one in the archive{time}\n{hint}")))
             }
         }
     }
