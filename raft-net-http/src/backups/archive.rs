@@ -25,7 +25,7 @@ use raft_actor::{
 };
 use tokio::runtime::Builder;
 
-pub(super) use self::history::{delete_expired, last_command};
+pub(super) use self::history::{archived_lineage, delete_expired, last_command};
 use self::state::Archiving;
 use super::location::Location;
 

@@ -29,6 +29,8 @@ pub(super) struct Attempt<'a> {
     pub(super) keep: u64,
     /// Set if the log archive needs a recent backup.
     pub(super) wanted: Option<Wanted>,
+    /// Only the log archive links a backup to this cluster if all disks have changed since.
+    pub(super) archived: Option<Lineage>,
     pub(super) memory: &'a mut Memory,
     /// Publishes an event.
     pub(super) report: &'a dyn Fn(String),
@@ -56,13 +58,21 @@ impl Attempt<'_> {
         names.retain(|name| self.interval_of(name.seconds) == self.interval_of(self.now));
         let Wanted { index, seconds } = self.wanted.unwrap_or_default();
         names.retain(|name| name.index >= index && name.seconds >= seconds);
-        for name in Lineage::of(members).select(self.destination, names)?.own {
+        for name in self.lineage(members).select(self.destination, names)?.own {
             match self.verify(&name) {
                 Ok(_) => return Ok(Some(name)),
                 Err(error) => tracing::warn!(target: LOG_TARGET, to = self.to, %error, "ignoring a backup"),
             }
         }
         Ok(None)
+    }
+
+    fn lineage(&self, members: &Membership) -> Lineage {
+        let mut lineage = Lineage::of(members);
+        if let Some(archived) = &self.archived {
+            lineage.admit(archived);
+        }
+        lineage
     }
 
     /// Returns the header and the size of a backup.
@@ -121,14 +131,14 @@ impl Attempt<'_> {
     /// Call this only when the current interval has a verified backup. Fails if an old one stays. With a
     /// `writer`, it covers only the backups of that node.
     pub(super) fn delete_old(&self, members: &Membership, writer: Option<NodeId>) -> io::Result<()> {
-        let Selection { own, unreadable } = Lineage::of(members).select(self.destination, self.list()?)?;
+        let Selection { own, unreadable } = self.lineage(members).select(self.destination, self.list()?)?;
         let is_covered = |name: &&Name| writer.is_none_or(|writer| name.node == writer);
         // Oldest first, because a newer backup may be the only link between an older one and this cluster.
         let (mut remaining, expired) = (own.clone(), self.split(own.clone()).1);
         for name in expired.iter().rev().filter(is_covered) {
             remaining.retain(|other| other != name);
             if remaining.iter().any(|other| other < name)
-                && Lineage::of(members).select(self.destination, remaining.clone())?.own.len()
+                && self.lineage(members).select(self.destination, remaining.clone())?.own.len()
                     < remaining.len()
             {
                 // The node that has written the older one must delete that first.
@@ -151,7 +161,7 @@ impl Attempt<'_> {
 
     /// Returns the lowest index of a backup that may be of this cluster.
     pub(super) fn oldest_index(&self, members: &Membership) -> io::Result<Option<LogIndex>> {
-        let Selection { own, unreadable } = Lineage::of(members).select(self.destination, self.list()?)?;
+        let Selection { own, unreadable } = self.lineage(members).select(self.destination, self.list()?)?;
         Ok(own.iter().chain(&unreadable).map(|name| name.index).min().filter(|_| !own.is_empty()))
     }
 

@@ -25,7 +25,7 @@ use raft_actor_protocol::printable;
 
 use super::{
     LOG_TARGET,
-    archive::{Archiver, delete_expired, state::Wanted},
+    archive::{Archiver, archived_lineage, delete_expired, state::Wanted},
     attempt::{Attempt, Memory, with_header},
     directory::share_disk,
     lineage::has_incarnations,
@@ -218,6 +218,7 @@ impl Schedule {
             destination: &*destination,
             to: &to,
             wanted,
+            archived: None,
             cluster: source.cluster,
             now: now.as_secs(),
             interval_seconds: self.interval.as_secs(),
@@ -226,6 +227,11 @@ impl Schedule {
             report: &|action| node.publish_self_repair(action),
         };
         let members = || source.runtime.block_on(node.membership());
+        // This also runs without `log_archive`, so that the files of an earlier archive expire.
+        let archive = location.open_archive(&own, 0)?;
+        // An unreadable archive must not prevent the backup.
+        let linked: io::Result<()> =
+            archived_lineage(&*archive, source.cluster, &members()).map(|it| attempt.archived = Some(it));
         let name: Name = attempt.current(&members())?.map_or_else(|| save(&mut attempt, source, node), Ok)?;
         let writer: Option<NodeId> = (name.node != node.id()).then(|| node.id());
         let others = &mut attempt.memory.others;
@@ -233,11 +239,10 @@ impl Schedule {
         let may_delete: bool = source.peers.as_deref().is_none_or(ask);
         let deleted: io::Result<()> =
             if may_delete { attempt.delete_old(&members(), writer) } else { Ok(()) };
-        // This also runs without `log_archive`, so that the files of an earlier archive expire.
-        let (members, archive) = (members(), location.open_archive(&own, 0)?);
-        let expired = delete_expired(&*archive, (source.cluster, node.id(), &members), || {
-            attempt.oldest_index(&members)
-        });
+        let members: Membership = members();
+        let oldest = || attempt.oldest_index(&members);
+        let expired =
+            linked.and_then(|()| delete_expired(&*archive, (source.cluster, node.id(), &members), oldest));
         Ok((name, deleted.and(unless_foreign(expired, self.archive_interval.is_some()))))
     }
 }

@@ -232,6 +232,31 @@ fn with_local_directories_a_backup_closes_the_gap_of_a_node_and_a_clean_stop_sav
 }
 
 #[test]
+fn the_archive_outlasts_the_replacement_of_all_disks_between_two_backups() {
+    let mut site = Site::new("Plain", true);
+    site.write(3);
+    site.await_archive();
+    let before = now();
+    for node in [3, 2, 1] {
+        site.wipe(node);
+        site.start(node);
+        site.write(15);
+        site.repeat("health");
+        site.await_archive();
+    }
+    // Node 1 has the first turn of each interval, so it looks for expired files after each start.
+    site.processes.kill(1);
+    site.start(1);
+    wait_until(TIMEOUT, "the turn of node 1", || {
+        let metrics = agent(TIMEOUT).get(format!("http://{}/metrics", site.processes.address(1))).call();
+        let text = metrics.and_then(|mut it| it.body_mut().read_to_string()).unwrap_or_default();
+        text.contains("\nraft_backup_timestamp_seconds")
+    });
+    assert_eq!(site.undo(1, &["--until-time", &before], "before"), Ok(3));
+    assert_eq!(site.undo(1, &[], "end"), Ok(site.writes));
+}
+
+#[test]
 fn the_check_of_the_settings_refuses_another_initial_state_beside_a_running_node() {
     let mut processes = Processes::new(1);
     let program = |processes: &Processes| {

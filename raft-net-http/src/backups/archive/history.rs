@@ -125,6 +125,16 @@ impl Histories {
     }
 }
 
+/// Returns the lineage of these members, with the earlier disks that the archive links to them.
+pub(in crate::backups) fn archived_lineage(
+    archive: &dyn Destination,
+    cluster: ClusterId,
+    members: &Membership,
+) -> io::Result<Lineage> {
+    let writers = Writers::of(archive, cluster, members)?;
+    Ok(Histories::of(archive, &writers)?.take(cluster, members).lineage)
+}
+
 /// Returns `None` if the file is gone, damaged, or belongs to another user.
 pub(super) fn members_in(destination: &dyn Destination, file: &str) -> io::Result<Option<Membership>> {
     const LASTING: [ErrorKind; 3] =

@@ -94,6 +94,7 @@ impl Site {
             interval_seconds,
             keep: 2,
             wanted: None,
+            archived: None,
             memory: &mut memory,
             report: &drop,
         });
