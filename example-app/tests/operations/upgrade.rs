@@ -276,14 +276,17 @@ impl Upgrade {
         println!("node {node} starts: {release:?}");
         self.cluster.program = self.application.program(release);
         self.releases[node - 1] = release;
-        let mut variables = Vec::new();
-        if self.application == Application::Counter && release == Release::New {
-            variables.push(("RAFT_CLIENT_ROUTES", "true".to_owned()));
+        if self.application == Application::Counter {
             // An upgrade comes before the recommended defaults, so these variables undo the program's call.
             let undone = ["RAFT_JOIN", "RAFT_SELF_REPAIR", "RAFT_VOTERS_RETURN"];
-            variables.extend(undone.iter().filter(|_| !self.has_call).map(|it| (*it, "false".to_owned())));
+            let variables = self.cluster.variables.entry(node).or_default();
+            variables.retain(|(name, _)| *name != "RAFT_CLIENT_ROUTES" && !undone.contains(name));
+            if release == Release::New {
+                variables.push(("RAFT_CLIENT_ROUTES", "true".to_owned()));
+                variables
+                    .extend(undone.iter().filter(|_| !self.has_call).map(|it| (*it, "false".to_owned())));
+            }
         }
-        self.cluster.variables.insert(node, variables);
         self.cluster.start(node);
         self.wait_until_healthy();
     }
