@@ -155,7 +155,7 @@ fn describe_archive(health: &HealthReport) -> Option<String> {
     let best = health.archives.values().max_by_key(|it| (it.last_entry, it.unsaved_entries))?;
     let start = health.archives.values().filter_map(|it| it.start_seconds).min();
     let start = start.and_then(|seconds| OffsetDateTime::from_unix_timestamp(seconds as i64).ok());
-    let Some(at) = start else { return Some("The log archive waits for a backup to begin with.".into()) };
+    let Some(at) = start else { return Some("The log archive does not continue from a backup yet.".into()) };
     let start: String =
         format!("reaches back to {}T{:02}:{:02}:{:02}Z", at.date(), at.hour(), at.minute(), at.second());
     let seconds: u64 = best.unsaved_seconds + 1;

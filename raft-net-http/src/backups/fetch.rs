@@ -124,7 +124,8 @@ fn describe_backups(destination: &dyn Destination, place: &str) -> io::Result<Op
             let size =
                 |name: &Name| Ok(format!("{name} has {} bytes", destination.metadata(&name.to_string())?.0));
             warnings += &format!(
-                "{} clusters have had the id {}, so one may have started again empty: {}; ",
+                "{} clusters have had the id {}, so one may have started again empty, or replaced all its \
+                 disks: {}; ",
                 choices.len(),
                 with_id[0].cluster.0,
                 choices.iter().map(size).collect::<io::Result<Vec<String>>>()?.join(", and ")

@@ -19,7 +19,7 @@ use raft_actor::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    archive::last_command,
+    archive::{archived_lineage, last_command},
     fetch::{as_url, copy_of, download, on_thread, read_header},
     lineage::Lineage,
     location::{Location, unless_foreign},
@@ -60,6 +60,9 @@ pub struct LastSaved {
     /// The last command in the log archive that follows the backup, or 0.
     #[serde(default)]
     archived: LogIndex,
+    /// The disks that the archive links to the backup. They can have replaced all of its own.
+    #[serde(default)]
+    lineage: Option<Lineage>,
 }
 
 impl InitSettings {
@@ -108,14 +111,16 @@ fn last_saved(location: &Location, has_archive: bool) -> io::Result<Option<LastS
     let snapshot: Option<SnapshotMeta> = reader.ok().map(|it| it.header().snapshot.clone());
     let indexes = names.iter().filter(|it| it.2.cluster == last.cluster).map(|it| it.2.index);
     let index_max: LogIndex = indexes.fold(last.index, LogIndex::max);
-    let archived: LogIndex = match &snapshot {
-        Some(snapshot) => unless_foreign(
-            last_command(&*location.open_archive("", 0)?, &last, &snapshot.membership),
-            has_archive,
-        )?,
-        None => LogIndex(0),
+    let (archived, lineage) = match snapshot.as_ref().map(|it| &it.membership) {
+        Some(members) => {
+            let archive = location.open_archive("", 0)?;
+            let linked = archived_lineage(&*archive, last.cluster, members).map(Some);
+            let command = last_command(&*archive, &last, members);
+            (unless_foreign(command, has_archive)?, unless_foreign(linked, has_archive)?)
+        }
+        None => (LogIndex(0), None),
     };
-    Ok(Some(LastSaved { name: last.to_string(), saved, snapshot, index_max, archived }))
+    Ok(Some(LastSaved { name: last.to_string(), saved, snapshot, index_max, archived, lineage }))
 }
 
 impl LastSaved {
@@ -135,7 +140,8 @@ impl LastSaved {
     /// sharded backup is that of its map, so it says nothing about the data.
     pub fn is_covered_by(&self, chosen: &Chosen) -> bool {
         self.snapshot.as_ref().is_some_and(|last| {
-            Lineage::of(&chosen.snapshot.membership).admit(&Lineage::of(&last.membership))
+            let lineage: Lineage = self.lineage.clone().unwrap_or_else(|| Lineage::of(&last.membership));
+            Lineage::of(&chosen.snapshot.membership).admit(&lineage)
                 && self.index_max.max(self.archived) <= chosen.snapshot.last.index
                 && (!chosen.is_sharded || last.id == chosen.snapshot.id)
         })

@@ -9,9 +9,11 @@ use std::{
 };
 
 use raft_actor::{backup::BackupReader, membership::Membership};
+use serde::{Deserialize, Serialize};
 
 use super::{destination::Destination, name::Name};
 
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Lineage {
     /// A recovery keeps the data directory, but changes this.
     genesis: u64,

@@ -227,12 +227,12 @@ impl Schedule {
             report: &|action| node.publish_self_repair(action),
         };
         let members = || source.runtime.block_on(node.membership());
+        let name: Name = attempt.current(&members())?.map_or_else(|| save(&mut attempt, source, node), Ok)?;
         // This also runs without `log_archive`, so that the files of an earlier archive expire.
         let archive = location.open_archive(&own, 0)?;
-        // An unreadable archive must not prevent the backup.
+        // Backups expire even if the archive is unreadable, but its own files then stay.
         let linked: io::Result<()> =
             archived_lineage(&*archive, source.cluster, &members()).map(|it| attempt.archived = Some(it));
-        let name: Name = attempt.current(&members())?.map_or_else(|| save(&mut attempt, source, node), Ok)?;
         let writer: Option<NodeId> = (name.node != node.id()).then(|| node.id());
         let others = &mut attempt.memory.others;
         let ask = |peers| source.runtime.block_on(async { others.ask(&node.status().await, peers).await });

@@ -106,6 +106,16 @@ impl Site {
         fs::remove_dir_all(self.processes.data(node)).unwrap();
     }
 
+    fn replace_all_disks(&mut self) {
+        for node in [3, 2, 1] {
+            self.wipe(node);
+            self.start(node);
+            self.write(15);
+            self.repeat("health");
+            self.await_archive();
+        }
+    }
+
     /// Writes a backup from the archive of a node, and returns its count.
     fn undo(&self, node: usize, flags: &[&str], name: &str) -> Result<u64, String> {
         self.run(&[&["replay", &self.backups(node), "--out", &self.file(name)], flags].concat())?;
@@ -237,13 +247,7 @@ fn the_archive_outlasts_the_replacement_of_all_disks_between_two_backups() {
     site.write(3);
     site.await_archive();
     let before = now();
-    for node in [3, 2, 1] {
-        site.wipe(node);
-        site.start(node);
-        site.write(15);
-        site.repeat("health");
-        site.await_archive();
-    }
+    site.replace_all_disks();
     // Node 1 has the first turn of each interval, so it looks for expired files after each start.
     site.processes.kill(1);
     site.start(1);
@@ -253,7 +257,26 @@ fn the_archive_outlasts_the_replacement_of_all_disks_between_two_backups() {
         text.contains("\nraft_backup_timestamp_seconds")
     });
     assert_eq!(site.undo(1, &["--until-time", &before], "before"), Ok(3));
+}
+
+#[test]
+fn a_restore_needs_no_consent_if_all_disks_have_changed_since_the_last_backup() {
+    let mut site = Site::new("Plain", true);
+    site.write(3);
+    site.await_archive();
+    site.replace_all_disks();
+    (1..=3).for_each(|node| site.wipe(node));
     assert_eq!(site.undo(1, &[], "end"), Ok(site.writes));
+    // A node that has replaced the last disk can have saved another backup.
+    let files = fs::read_dir(site.backups(1)).unwrap().map(|entry| entry.unwrap().path());
+    let mut backups = Vec::from_iter(files.filter(|file| file.extension().is_some_and(|it| it == "backup")));
+    backups.sort();
+    backups[1..].iter().for_each(|file| fs::remove_file(file).unwrap());
+
+    site.cluster_id = 2;
+    (1..=3).for_each(|node| site.start(node));
+    site.repeat(&format!("init --restore {}", site.file("end")));
+    site.write(1);
 }
 
 #[test]
