@@ -246,7 +246,6 @@ fn the_archive_outlasts_the_replacement_of_all_disks_between_two_backups() {
     let mut site = Site::new("Plain", true);
     site.write(3);
     site.await_archive();
-    let before = now();
     site.replace_all_disks();
     // Node 1 has the first turn of each interval, so it looks for expired files after each start.
     site.processes.kill(1);
@@ -256,7 +255,10 @@ fn the_archive_outlasts_the_replacement_of_all_disks_between_two_backups() {
         let text = metrics.and_then(|mut it| it.body_mut().read_to_string()).unwrap_or_default();
         text.contains("\nraft_backup_timestamp_seconds")
     });
-    assert_eq!(site.undo(1, &["--until-time", &before], "before"), Ok(3));
+    let (lines, _) = site.run(&["replay", &site.backups(1)]).unwrap();
+    let mut commands = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let fourth = commands.find(|it| it["output"] == 4).unwrap();
+    assert_eq!(site.undo(1, &["--until", &fourth["index"].to_string()], "before"), Ok(3));
 }
 
 #[test]
