@@ -136,7 +136,12 @@ impl Cluster<'_> {
                 self.settle().await;
             }
         };
-        self.expect_elections(self.recipe.setup.nodes, &format!("a task of {time:?}"), task).await;
+        let setup = &self.recipe.setup;
+        // A command that outlasts `voter_timeout` gives each node a successor once, the spare too. Each move
+        // can replace the leader of every data group.
+        let moves_data = self.recipe.has(Shards) && setup.config.voter_timeout < time;
+        let moves = if moves_data { (setup.nodes + 1) * self.layout.borrow().len() as u64 } else { 0 };
+        self.expect_elections(setup.nodes + moves, &format!("a task of {time:?}"), task).await;
     }
 
     /// Returns the leader of the group with the most recent command, and two followers that can lead.
