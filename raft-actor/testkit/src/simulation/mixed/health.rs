@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
+use serde::de::DeserializeOwned;
 
 use super::{cluster::Cluster, ingredients::Ingredient};
 use crate::simulation::engine::Process;
@@ -37,8 +38,18 @@ impl View {
 
     /// Returns the nodes that have got a successor because they were stuck in a data group.
     pub(super) fn unfit_nodes(&self) -> Vec<NodeId> {
+        self.planned("unfit")
+    }
+
+    /// Returns whether data groups move to a successor, or will return to their node.
+    pub(super) fn moves_data(&self) -> bool {
+        ["successors", "lent_data"].iter().any(|it| !self.planned::<BTreeMap<NodeId, NodeId>>(it).is_empty())
+    }
+
+    /// Returns a field of the private plan of group 0.
+    fn planned<T: DeserializeOwned + Default>(&self, field: &str) -> T {
         let members = self.leaders().remove(&GroupId(0)).map(|leader| serde_json::json!(leader.membership));
-        members.and_then(|it| serde_json::from_value(it["plan"]["unfit"].clone()).ok()).unwrap_or_default()
+        members.and_then(|it| serde_json::from_value(it["plan"][field].clone()).ok()).unwrap_or_default()
     }
 
     /// Returns whether a node's own log records its disk.

@@ -79,11 +79,15 @@ impl Cluster<'_> {
         join_all(self.running().iter().flat_map(Process::replicas).map(async |it| it.snapshot().await)).await;
     }
 
-    /// Waits until every node has applied the log.
+    /// Waits until every node has applied the log, and no data group moves. A replica that moves away waits
+    /// only one election timeout for its writes.
     async fn settle(&self) {
         let is_idle = async || {
             self.is_healthy().await?;
             let view = self.view().await;
+            if view.moves_data() {
+                return Err("data groups still move".to_owned());
+            }
             let busy = view.0.values().find(|it| it.applied_index < it.last_log_id.index);
             busy.map_or(Ok(()), |it| Err(format!("node {} does not apply its log", it.id)))
         };
