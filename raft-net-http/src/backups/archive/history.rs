@@ -125,7 +125,7 @@ impl Histories {
     }
 }
 
-/// Returns the lineage of these members, with the earlier disks that the archive links to them.
+/// Returns the lineage of these members, with the other disks that the archive links to them.
 pub(in crate::backups) fn archived_lineage(
     archive: &dyn Destination,
     cluster: ClusterId,
