@@ -14,9 +14,6 @@ x-node: &node
 x-settings: &settings
   RAFT_MEMBERS: 1=node1:7001,2=node2:7001,3=node3:7001
   RAFT_INSECURE: "true"
-  RAFT_JOIN: auto
-  RAFT_SELF_REPAIR: "true"
-  RAFT_VOTERS_RETURN: "true"
   RAFT_VOTERS: "3"
   RAFT_HTTP_WORKERS: auto
   RAFT_IDEMPOTENCY_KEY_LIFETIME: 1h

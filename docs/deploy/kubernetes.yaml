@@ -105,13 +105,6 @@ spec:
               value: "3"
             - name: RAFT_IDEMPOTENCY_KEY_LIFETIME
               value: 1h
-            # A program with `Defaults::V2` needs none of the next three variables.
-            - name: RAFT_JOIN
-              value: auto
-            - name: RAFT_SELF_REPAIR
-              value: "true"
-            - name: RAFT_VOTERS_RETURN
-              value: "true"
             - name: RAFT_HTTP_WORKERS
               value: auto
             - name: RAFT_CLIENT_ADDRESSES

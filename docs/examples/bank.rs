@@ -7,11 +7,11 @@ mod state_machine;
 use state_machine::{Bank, Command};
 
 // ANCHOR: program
-use raft_service::{Defaults, Error, ErrorKind, IdempotencyKey, Service, tokio, web};
+use raft_service::{Error, ErrorKind, IdempotencyKey, Service, tokio, web};
 
 #[tokio::main]
 async fn main() -> std::process::ExitCode {
-    let raft = Service::builder(Bank::default()).defaults(Defaults::V2).start_or_exit().await.with_queries();
+    let raft = Service::start(Bank::default()).await.with_queries();
     raft.serve(|app| {
         app.route("/deposit/{account}/{amount}", web::post().to(deposit));
     })

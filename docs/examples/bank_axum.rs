@@ -12,11 +12,11 @@ use raft_service::axum::{
     extract::{Path, State},
     routing::post,
 };
-use raft_service::{Defaults, Error, ErrorKind, IdempotencyKey, Service, tokio};
+use raft_service::{Error, ErrorKind, IdempotencyKey, Service, tokio};
 
 #[tokio::main]
 async fn main() -> std::process::ExitCode {
-    let raft = Service::builder(Bank::default()).defaults(Defaults::V2).start_or_exit().await.with_queries();
+    let raft = Service::start(Bank::default()).await.with_queries();
     let router = Router::new().route("/deposit/{account}/{amount}", post(deposit)).with_state(raft.clone());
     raft.serve_axum(router).await
 }

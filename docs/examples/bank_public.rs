@@ -9,9 +9,7 @@ use state_machine::{Bank, Command};
 // ANCHOR: program
 use std::{collections::HashMap, process::ExitCode};
 
-use raft_service::{
-    Caller, Defaults, Definition, Error, ErrorKind, IdempotencyKey, Login, Service, tokio, web,
-};
+use raft_service::{Caller, Definition, Error, ErrorKind, IdempotencyKey, Login, Service, tokio, web};
 
 const OWN: [Definition; 2] = [
     Definition::new("site", "https://app.example.com", "The origin whose pages may use the API."),
@@ -20,7 +18,7 @@ const OWN: [Definition; 2] = [
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let builder = Service::builder(Bank::default()).defaults(Defaults::V2);
+    let builder = Service::builder(Bank::default());
     let (builder, (site, keys)) =
         builder.read_settings(&OWN, |it| (it.origins("site"), it.named_secrets("api_keys")));
     let users: HashMap<String, String> = keys.into_iter().map(|(user, key)| (key, user)).collect();

@@ -1,4 +1,4 @@
-use raft_service::{Defaults, Error, Position, Service, StateMachine, tokio, web};
+use raft_service::{Error, Position, Service, StateMachine, tokio, web};
 
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Counter(u64);
@@ -20,7 +20,7 @@ async fn add(raft: Service<Counter>, amount: web::Path<u64>) -> Result<String, E
 
 #[tokio::main]
 async fn main() -> std::process::ExitCode {
-    let raft = Service::builder(Counter::default()).defaults(Defaults::V2).start_or_exit().await;
+    let raft = Service::start(Counter::default()).await;
     raft.serve(|app| {
         app.route("/add/{n}", web::post().to(add));
     })

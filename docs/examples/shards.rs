@@ -4,11 +4,11 @@ mod counters;
 
 // ANCHOR: main
 use counters::Counters;
-use raft_service::{Defaults, ShardedService, tokio};
+use raft_service::{ShardedService, tokio};
 
 #[tokio::main]
 async fn main() -> std::process::ExitCode {
-    let raft = ShardedService::<Counters>::builder().defaults(Defaults::V2).start_or_exit().await;
+    let raft = ShardedService::<Counters>::start().await;
     raft.with_client_routes().serve(|_| {}).await
 }
 // ANCHOR_END: main

@@ -1,5 +1,5 @@
 use raft_service::store::{self, AnyTable, Store, StoreResult, StoreService, Table, Transaction};
-use raft_service::{Defaults, Error, Position, tokio, web};
+use raft_service::{Error, Position, tokio, web};
 
 const MAP: Table<String, String> = Table::new("map");
 
@@ -26,7 +26,7 @@ async fn get(raft: StoreService<Map>, key: web::Path<String>) -> Result<Option<S
 
 #[tokio::main]
 async fn main() -> std::process::ExitCode {
-    let raft = store::builder::<Map>().defaults(Defaults::V2).start_or_exit().await;
+    let raft = store::builder::<Map>().start_or_exit().await;
     raft.serve(|app| {
         app.route("/put/{key}", web::post().to(put)).route("/get/{key}", web::get().to(get));
     })

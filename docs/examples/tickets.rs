@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use actix_web::middleware::DefaultHeaders;
 use raft_service::{
-    Defaults, Error, EventStream, Feed, FeedEvent, FeedView, IdempotencyKey, LastEventId, Position, Queries,
-    Service, StateMachine, StrictJson, web,
+    Error, EventStream, Feed, FeedEvent, FeedView, IdempotencyKey, LastEventId, Position, Queries, Service,
+    StateMachine, StrictJson, web,
 };
 use serde::{Deserialize, Serialize};
 
@@ -87,7 +87,7 @@ impl Queries for Tickets {
 #[actix_web::main]
 async fn main() -> std::process::ExitCode {
     // ANCHOR: start
-    let raft = Service::builder(Tickets::default()).defaults(Defaults::V2).start_or_exit().await;
+    let raft = Service::start(Tickets::default()).await;
     let raft = raft.with_openapi().with_client_routes();
     // ANCHOR_END: start
     raft.with_public_routes("/sales")

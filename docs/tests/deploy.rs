@@ -41,14 +41,9 @@ fn deviations<'a>(variables: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<St
 
 #[test]
 fn the_template_and_the_tutorial_have_the_production_setup() {
-    let mut production = setup_in(PRODUCTION);
+    let production = setup_in(PRODUCTION);
     assert_eq!(["voters", "certs", "backup_to"].map(|name| &production[name]), ["3", "local", "local"]);
-    // These programs have the recommended defaults, which the example application lacks.
-    for (name, value) in [("join", "auto"), ("self_repair", "true"), ("voters_return", "true")] {
-        assert_eq!(production.remove(name).as_deref(), Some(value), "{name}");
-    }
-    assert!(read(PRODUCTION).starts_with(&read("example-app/template/node.toml")));
-    assert_eq!(setup_in("example-app/template/node.toml"), production);
+    assert_eq!(read("example-app/template/node.toml"), read(PRODUCTION));
     let mut tutorial = setup_in("docs/tutorial/7/machine1/node.toml");
     tutorial.remove("api_users");
     assert_eq!(tutorial, production);

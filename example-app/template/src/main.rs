@@ -6,7 +6,7 @@ mod webhook;
 
 use std::process::ExitCode;
 
-use raft_service::{Caller, Defaults, EventStream, LastEventId, Login, Service, tokio, web};
+use raft_service::{Caller, EventStream, LastEventId, Login, Service, tokio, web};
 
 use crate::{machine::State, webhook::Webhook};
 
@@ -17,8 +17,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[tokio::main]
 async fn main() -> ExitCode {
     let own = [login::SETTINGS, Webhook::SETTINGS].concat();
-    let builder = Service::builder(State::default()).defaults(Defaults::V2);
-    let builder = builder.default_setting("http_workers", "auto");
+    let builder = Service::builder(State::default()).default_setting("http_workers", "auto");
     let (builder, (login, webhook)) = builder.read_settings(&own, |it| (login::read(it), Webhook::read(it)));
     let raft = builder.start_or_exit().await;
     raft.deliver_outbox_concurrently("webhook", Webhook::CONCURRENCY, move |event| {

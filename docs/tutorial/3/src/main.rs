@@ -1,6 +1,6 @@
 use std::{collections::VecDeque, process::ExitCode};
 
-use raft_service::{Defaults, Error, ErrorKind, Position, Service, StateMachine, tokio, web};
+use raft_service::{Error, ErrorKind, Position, Service, StateMachine, tokio, web};
 use serde::{Deserialize, Serialize};
 
 /// The requests of clients.
@@ -54,7 +54,7 @@ async fn leader(raft: Service<Queue>) -> Result<String, Error> {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let raft = Service::builder(Queue::default()).defaults(Defaults::V2).start_or_exit().await;
+    let raft = Service::start(Queue::default()).await;
     raft.serve(|app| {
         app.route("/add", web::post().to(add)).route("/take", web::post().to(take));
         app.route("/jobs", web::get().to(jobs)).route("/leader", web::get().to(leader));

@@ -4,7 +4,7 @@ use std::{
     time::Duration,
 };
 
-use raft_service::{ClusterTime, Defaults, Error, ErrorKind, Position, Service, StateMachine, tokio, web};
+use raft_service::{ClusterTime, Error, ErrorKind, Position, Service, StateMachine, tokio, web};
 use serde::{Deserialize, Serialize};
 
 /// The requests of clients.
@@ -131,7 +131,7 @@ async fn leader(raft: Service<Queue>) -> Result<String, Error> {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let raft = Service::builder(Queue::default()).defaults(Defaults::V2).start_or_exit().await;
+    let raft = Service::start(Queue::default()).await;
     raft.serve(|app| {
         app.route("/add", web::post().to(add)).route("/take/{seconds}", web::post().to(take));
         // ANCHOR: route

@@ -2,11 +2,11 @@ mod login;
 
 use std::process::ExitCode;
 
-use raft_service::{Defaults, Service, tokio};
+use raft_service::{Service, tokio};
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let builder = Service::builder(jobqueue::Queue::default()).defaults(Defaults::V2);
+    let builder = Service::builder(jobqueue::Queue::default());
     let (builder, login) = builder.read_settings(login::SETTINGS, login::read);
     let raft = builder.start_or_exit().await;
     raft.with_login(login)
