@@ -28,6 +28,7 @@ pub use crate::{
             cors::parse_origin,
             login::{FindPattern, Identify, LoginGate, NO_SESSIONS},
             login_layers::confirm_route,
+            origin::is_same_origin,
             public::PublicPaths,
         },
     },

@@ -115,11 +115,12 @@ fn nodes_and_clients_read_every_form_of_a_pem_file() {
 }
 
 #[test]
-fn a_bundle_can_be_joined_from_files_with_different_encodings() {
+fn a_bundle_can_be_joined_from_files_with_the_same_encoding() {
     let [ca, certificate, key] = Authority::new().issue(NODE_2);
-    let bundle: Vec<u8> = encodings().iter().flat_map(|encode| encode(&ca)).collect();
-    let files = directory(&[bundle, certificate.into(), key.into()]);
-    assert_eq!(Certificates::read(files.path()).unwrap().authorities.len(), encodings().len());
+    for encode in encodings() {
+        let files = directory(&[encode(&ca).repeat(2), encode(&certificate), encode(&key)]);
+        assert_eq!(Certificates::read(files.path()).unwrap().authorities.len(), 2);
+    }
 }
 
 #[test]
@@ -172,7 +173,9 @@ fn an_unusable_file_is_refused_with_its_name_and_the_cause() {
     let authority = Authority::new();
     let good = authority.issue(NODE_2);
     let legacy = "BEGIN PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n";
-    let cases: [(&str, Vec<u8>, &str); 9] = [
+    let mixed = good[0].bytes().chain(good[0].encode_utf16().flat_map(u16::to_le_bytes)).collect();
+    let cases: [(&str, Vec<u8>, &str); 10] = [
+        ("ca.pem", mixed, "save this file as UTF-8"),
         ("key.pem", good[2].replace("PRIVATE", "ENCRYPTED PRIVATE").into(), "the key is encrypted"),
         ("key.pem", good[2].replace("BEGIN PRIVATE KEY-----", legacy).into(), "the key is encrypted"),
         ("key.pem", KeyPair::generate().unwrap().serialize_der(), "binary (DER"),

@@ -124,6 +124,10 @@ fn a_file_can_have_the_encodings_and_line_breaks_of_any_editor() {
         let sources = Sources { file: Some(directory.path().join("node")), ..Sources::default() };
         assert_eq!(read(&sources).unwrap().data, PathBuf::from("é"));
     }
+    let file = directory.path().join("node.toml");
+    fs::write(&file, Vec::from_iter("node_id = 1".encode_utf16().flat_map(u16::to_le_bytes))).unwrap();
+    let problems = read(&Sources { file: Some(file), ..Sources::default() }).unwrap_err().problems;
+    assert!(problems[0].ends_with("save this file as UTF-8"), "{problems:?}");
 }
 
 #[test]

@@ -177,7 +177,7 @@ pub(crate) async fn error_of(link: &mut Box<dyn PeerLink>) -> String {
 }
 
 /// Returns the ways in which editors and shells save a text.
-pub(crate) fn encodings() -> [fn(&str) -> Vec<u8>; 6] {
+pub(crate) fn encodings() -> [fn(&str) -> Vec<u8>; 5] {
     fn windows(text: &str) -> String {
         format!("\u{feff}{}", text.replace('\n', "\r\n"))
     }
@@ -187,7 +187,6 @@ pub(crate) fn encodings() -> [fn(&str) -> Vec<u8>; 6] {
         |text| windows(text).into(),
         |text| windows(text).encode_utf16().flat_map(u16::to_le_bytes).collect(),
         |text| windows(text).encode_utf16().flat_map(u16::to_be_bytes).collect(),
-        |text| text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
     ]
 }
 

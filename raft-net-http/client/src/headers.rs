@@ -12,7 +12,7 @@ use raft_actor::{
     types::{ClusterId, GroupId, ShardId},
 };
 use raft_actor_protocol::{
-    internal::batch::ItemHead,
+    internal::{batch::ItemHead, without_mark},
     requests::{
         CLUSTER_HEADER, CONSISTENCY_HEADER, GROUP_HEADER, IDEMPOTENCY_KEY_HEADER, LOWEST_AWAITED_HEADER,
         SEQUENCE_HEADER, SESSION_HEADER, SHARD_HEADER,
@@ -74,7 +74,7 @@ impl Headers {
 /// Returns the value of the header `authorization` for a token.
 pub(crate) fn bearer(token: &str) -> HeaderValue {
     // `fs::read_to_string` keeps the byte order mark of a file.
-    let value = HeaderValue::from_str(&format!("Bearer {}", token.trim_start_matches('\u{feff}').trim()));
+    let value = HeaderValue::from_str(&format!("Bearer {}", without_mark(token).trim()));
     // No token contains such characters, so the nodes reject it anyway.
     let mut value = value.unwrap_or_else(|_| HeaderValue::from_static("Bearer not-a-token"));
     // Debug output must not contain the token.

@@ -4,7 +4,7 @@
 pub use crate::certificates::files::ClientCertificates;
 pub use crate::{
     login::{LOGIN_PATH, LoginAccepted, OPENAPI_PATH},
-    parse::text::decode_text,
+    parse::text::{decode_text, without_mark},
 };
 
 pub mod batch {

@@ -7,7 +7,7 @@ pub(crate) mod quantity;
 pub(crate) mod text;
 pub(crate) mod words;
 
-const BYTE_ORDER_MARK: char = '\u{feff}';
+use text::without_mark;
 
 /// Why a text is not a valid value. The caller adds the name of the setting or argument.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -31,13 +31,9 @@ pub fn is_blank(text: &str) -> bool {
     trim(text).is_empty()
 }
 
-fn is_space(character: char) -> bool {
-    character.is_whitespace() || character == BYTE_ORDER_MARK
-}
-
 /// Removes what editors and env files leave around a value: white space, a byte order mark, and quotes.
 fn trim(text: &str) -> &str {
-    let text: &str = text.trim_matches(is_space);
+    let text: &str = without_mark(text).trim();
     let inside = |quote: char| text.strip_prefix(quote)?.strip_suffix(quote).filter(|it| !it.contains(quote));
-    inside('"').or_else(|| inside('\'')).map_or(text, |inside| inside.trim_matches(is_space))
+    inside('"').or_else(|| inside('\'')).map_or(text, |inside| without_mark(inside).trim())
 }

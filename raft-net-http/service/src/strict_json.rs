@@ -6,7 +6,7 @@ use actix_web::{FromRequest, HttpRequest, dev::Payload, web::Bytes};
 use raft_actor_client::error::ErrorKind;
 use raft_net_http::{
     api::Failure,
-    internal::{BodyHash, JsonRules, UniformJson, Upload, complete},
+    internal::{BodyHash, JsonRules, UniformJson, Upload, complete, is_same_origin},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -56,7 +56,7 @@ pub(crate) fn refuse_foreign_form<'a>(header: &dyn Fn(&str) -> Option<&'a [u8]>)
     // A proxy can replace `Host`. But browsers send `Sec-Fetch-Site` only with TLS, or to localhost.
     let is_foreign = match (text("sec-fetch-site"), text("origin")) {
         (Some(site), _) => !["same-origin", "none"].contains(&&*site),
-        (None, Some(origin)) => text("host").is_none_or(|host| !origin.ends_with(&format!("://{host}"))),
+        (None, Some(origin)) => text("host").is_none_or(|host| !is_same_origin(&origin, &host)),
         (None, None) => false,
     };
     let is_json = |value: String| {

@@ -27,7 +27,7 @@ pub(crate) mod body;
 pub(crate) mod cors;
 pub(crate) mod login;
 pub(crate) mod login_layers;
-mod origin;
+pub(crate) mod origin;
 pub(crate) mod public;
 mod revocation;
 mod routes;

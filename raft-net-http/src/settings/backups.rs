@@ -3,7 +3,7 @@
 use std::{fs, path::PathBuf};
 
 use config::{Value, ValueKind};
-use raft_actor_protocol::{is_blank, parse_path};
+use raft_actor_protocol::{internal::without_mark, is_blank, parse_path};
 
 use super::{Settings, Values};
 use crate::backups::{
@@ -43,7 +43,7 @@ fn parse_location(values: &mut Values, name: &str, text: &str) -> Option<String>
 }
 
 fn unquoted(text: &str) -> &str {
-    text.trim_matches(|it: char| it.is_whitespace() || "\"'\u{feff}".contains(it))
+    without_mark(without_mark(text).trim_matches(|it: char| it.is_whitespace() || "\"'".contains(it)))
 }
 
 /// Returns the value of a setting without credentials. A URL that had some is still invalid.

@@ -43,7 +43,7 @@ fn read_text(path: &Path) -> io::Result<String> {
     if !fs::metadata(path)?.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }
-    Ok(decode_text(&fs::read(path)?))
+    decode_text(&fs::read(path)?).map_err(io::Error::other)
 }
 
 /// Returns the spelling of a value such as `100.000`. TOML reads it as 100, but many people mean 100000.

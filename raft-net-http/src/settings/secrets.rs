@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use config::{Value, ValueKind};
+use raft_actor_protocol::internal::without_mark;
 
 use super::values::{Converted, Values};
 
@@ -55,7 +56,7 @@ impl Values {
 
 fn items(value: &Value) -> Converted<Vec<String>> {
     let text = |value: &Value| match &value.kind {
-        ValueKind::String(text) => Ok(text.trim_start_matches('\u{feff}').trim().to_owned()),
+        ValueKind::String(text) => Ok(without_mark(text).trim().to_owned()),
         _ => Err("write each secret in quotes".into()),
     };
     match &value.kind {

@@ -11,8 +11,8 @@ use std::{
 use config::{Value, ValueKind};
 use raft_actor::types::NodeId;
 use raft_actor_protocol::{
-    Address, ParseError, is_blank, parse_bool, parse_duration, parse_duration_in, parse_integer, parse_list,
-    parse_path, parse_size,
+    Address, ParseError, internal::without_mark, is_blank, parse_bool, parse_duration, parse_duration_in,
+    parse_integer, parse_list, parse_path, parse_size,
 };
 
 use super::{Definition, spelling::closest};
@@ -155,7 +155,7 @@ impl Values {
     /// loses only a leading byte order mark and a trailing carriage return.
     pub fn text(&mut self, name: &str) -> String {
         let text: String = self.take(name, spelling).unwrap_or_default();
-        text.trim_start_matches('\u{feff}').trim_end_matches('\r').to_owned()
+        without_mark(&text).trim_end_matches('\r').to_owned()
     }
 
     /// Returns whether a setting is `true`, `yes`, `on` or `1`.

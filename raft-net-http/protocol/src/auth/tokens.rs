@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
 use crate::certificates::{CallerRole, CredentialError, at};
-use crate::parse::text::decode_text;
+use crate::parse::text::{decode_text, decode_unchecked, refuse_nul};
 
 /// How many digits of a hash identify a token in a line that is cut off.
 const PREFIX_DIGITS: usize = 16;
@@ -40,7 +40,7 @@ impl KnownTokens {
     ///
     /// If the file ends in the middle of a known line, as after a torn write, that token stays valid.
     pub fn updated(&self, file: &[u8]) -> (KnownTokens, Option<String>) {
-        let text: String = decode_text(file);
+        let text: String = decode_unchecked(file);
         let mut known: Vec<(CallerRole, String)> = Vec::new();
         let mut first_error: Option<String> = None;
         for (number, line) in (1..).zip(text.split_inclusive('\n')) {
@@ -73,6 +73,7 @@ impl KnownTokens {
 }
 
 fn parse_line(number: usize, line: &str) -> Result<Option<(CallerRole, String)>, String> {
+    refuse_nul(line).map_err(|error| format!("line {number} is not valid: {error}"))?;
     let words: Vec<&str> = line.split('#').next().unwrap_or_default().split_whitespace().collect();
     match words[..] {
         [] => Ok(None),
@@ -84,13 +85,13 @@ fn parse_line(number: usize, line: &str) -> Result<Option<(CallerRole, String)>,
     }
 }
 
-/// Reads the token of a caller from a file in UTF-8 or UTF-16.
+/// Reads the token of a caller from a file in UTF-8, or in UTF-16 with a byte order mark.
 ///
 /// # Errors
 ///
 /// The file can't be read, or it does not contain exactly one token.
 pub fn read(file: &Path) -> Result<String, CredentialError> {
-    let text: String = decode_text(&fs::read(file).map_err(at(file))?);
+    let text: String = decode_text(&fs::read(file).map_err(at(file))?).map_err(at(file))?;
     match text.trim() {
         token if !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic()) => {
             Ok(token.to_owned())
@@ -156,6 +157,19 @@ mod tests {
             let error = KnownTokens::parse(&file).expect_err("the file is not valid");
             assert!(error.starts_with(words), "{file}: {error}");
         }
+    }
+
+    #[test]
+    fn a_line_in_another_encoding_does_not_undo_a_revocation() {
+        let line = |token: &str| format!("client {}\n", hash(token));
+        let known = KnownTokens::parse(&(line("kept") + &line("revoked"))).expect("the file is valid");
+        let mut file = line("kept").into_bytes();
+        file.extend(line("appended").encode_utf16().flat_map(u16::to_le_bytes));
+        let (known, error) = known.updated(&file);
+        let roles = ["kept", "revoked", "appended"].map(|token| known.role_of(token));
+        assert_eq!(roles, [Some(CallerRole::Client), None, None]);
+        let error = error.expect("the second line is refused");
+        assert!(error.starts_with("line 2 ") && error.ends_with("save this file as UTF-8"), "{error}");
     }
 
     #[cfg(feature = "generate")]

@@ -1,17 +1,32 @@
-//! Decodes text files as editors and shells write them.
+//! Decodes text as editors and shells write it.
 
-/// Decodes UTF-8 or UTF-16, without byte order marks, and with `\n` as the line break. Invalid bytes, as in a
-/// Latin-1 comment, become U+FFFD.
-pub fn decode_text(bytes: &[u8]) -> String {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.as_chunks::<2>().0.iter().copied().map(unit).collect();
-        String::from_utf16_lossy(&units)
-    };
-    let text: String = match bytes {
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => utf16(u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes).into_owned(),
-    };
-    // Joined files have marks in the middle. `>>` in PowerShell appends UTF-16 to a file of any encoding.
-    text.replace(['\u{feff}', '\0'], "").replace("\r\n", "\n").replace('\r', "\n")
+const BYTE_ORDER_MARK: char = '\u{feff}';
+
+/// Decodes a file in UTF-8, or in UTF-16 with a byte order mark. The text has no marks, and `\n` as the line
+/// break. Invalid bytes, as in a Latin-1 comment, become U+FFFD.
+///
+/// # Errors
+///
+/// The text contains NUL.
+pub fn decode_text(bytes: &[u8]) -> Result<String, &'static str> {
+    let text: String = decode_unchecked(bytes);
+    refuse_nul(&text)?;
+    Ok(text)
+}
+
+/// The caller must pass each line to [`refuse_nul`].
+pub(crate) fn decode_unchecked(bytes: &[u8]) -> String {
+    let (text, ..) = encoding_rs::UTF_8.decode(bytes);
+    // Joined files have marks in the middle.
+    text.replace(BYTE_ORDER_MARK, "").replace("\r\n", "\n").replace('\r', "\n")
+}
+
+/// NUL comes from UTF-16 without a mark, such as what `>>` in PowerShell appends to a file in UTF-8.
+pub(crate) fn refuse_nul(text: &str) -> Result<(), &'static str> {
+    if text.contains('\0') { Err("it contains a NUL character; save this file as UTF-8") } else { Ok(()) }
+}
+
+/// Removes the byte order mark of a value that was copied from a file, as by `$(cat FILE)`.
+pub fn without_mark(text: &str) -> &str {
+    text.trim_start_matches(BYTE_ORDER_MARK)
 }

@@ -4,7 +4,7 @@ use std::{env, ffi::OsString, time::Duration};
 
 use raft_actor::Consistency;
 
-use super::{ParseError, address::is_ipv6, is_blank, is_space, quantity::parse_duration_in, trim};
+use super::{ParseError, address::is_ipv6, is_blank, quantity::parse_duration_in, trim, without_mark};
 
 /// Splits a list at commas, semicolons, white space and line breaks, and drops empty items. An item can be a
 /// pair such as `1 = db:7001`, which becomes `1=db:7001`. The quotes and brackets of an array are ignored.
@@ -15,7 +15,8 @@ pub fn parse_list(text: &str) -> Vec<String> {
     let mut items: Vec<String> = Vec::new();
     for part in text.split([',', ';']) {
         let first: usize = items.len();
-        for word in part.split(|it| is_space(it) || it == '"' || it == '\'').filter(|word| !word.is_empty()) {
+        let words = part.split(|it: char| it.is_whitespace() || it == '"' || it == '\'');
+        for word in words.map(without_mark).filter(|word| !word.is_empty()) {
             match items[first..].last_mut() {
                 Some(pair) if pair.ends_with('=') || word.starts_with('=') => pair.push_str(word),
                 _ => items.push(word.to_owned()),

@@ -11,6 +11,8 @@ use actix_web::{
 };
 use raft_actor_protocol::{ApiError, error::ErrorKind};
 
+use super::origin::is_same_origin;
+
 /// Returns an origin as browsers spell it. This function is public only for `raft-service`.
 pub fn parse_origin(text: &str) -> Result<String, String> {
     let lower = text.to_ascii_lowercase();
@@ -41,8 +43,8 @@ pub(super) fn check(origins: &[String], request: &HttpRequest) -> Result<(), Api
     let is_own = match request.headers().get("sec-fetch-site") {
         Some(site) => site == "same-origin",
         None => {
-            let site = origin.split_once("://").unwrap_or_default().1.as_bytes();
-            request.headers().get(HOST).is_some_and(|host| host.as_bytes().eq_ignore_ascii_case(site))
+            let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
+            host.is_some_and(|host| is_same_origin(&origin, host))
         }
     };
     if is_own || listed(origins, request).is_some() {

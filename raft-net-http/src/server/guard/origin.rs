@@ -6,6 +6,7 @@ use actix_web::{
     dev::RequestHead,
     http::header::{FORWARDED, HOST, HeaderValue, ORIGIN, X_FORWARDED_FOR},
 };
+use url::Url;
 
 /// The addresses that clients use for this node, in lower case.
 pub(super) struct Addresses {
@@ -52,11 +53,8 @@ impl Addresses {
             ));
         }
         for origin in head.headers().get_all(ORIGIN).map(text) {
-            let site = origin.split_once("://").map(|(scheme, site)| (scheme, site.to_ascii_lowercase()));
-            let is_own = site.is_some_and(|(scheme, site)| {
-                hosts.iter().any(|host| host.eq_ignore_ascii_case(&site)) || self.contains(scheme, &site)
-            });
-            if !is_own {
+            let addresses = self.addresses.iter().map(String::as_str);
+            if !hosts.iter().copied().chain(addresses).any(|host| is_same_origin(origin, host)) {
                 let words =
                     format!("rejected: the request comes from a web page of another site, {origin:?}");
                 return Err(match self.is_local {
@@ -79,12 +77,14 @@ impl Addresses {
             || name.eq_ignore_ascii_case("localhost")
             || self.addresses.iter().any(|address| name_of(address).eq_ignore_ascii_case(name))
     }
+}
 
-    /// Returns whether a site is one of the addresses. Browsers omit the default port.
-    fn contains(&self, scheme: &str, site: &str) -> bool {
-        let port = if scheme == "https" { 443 } else { 80 };
-        self.addresses.iter().any(|address| *address == site || *address == format!("{site}:{port}"))
-    }
+/// Returns whether the header `Origin` names this host and port. The scheme is that of the page, because a
+/// proxy can terminate TLS. An opaque origin, such as `null`, names no host.
+pub fn is_same_origin(origin: &str, host: &str) -> bool {
+    Url::parse(origin).is_ok_and(|page| {
+        Url::parse(&format!("{}://{host}", page.scheme())).is_ok_and(|own| own.origin() == page.origin())
+    })
 }
 
 /// Returns whether a request was sent from this machine, and to one of its loopback addresses. Requests that
@@ -124,7 +124,24 @@ fn is_ipv6_in_brackets(name: &str) -> bool {
 mod tests {
     use actix_web::test::TestRequest;
 
-    use super::Addresses;
+    use super::{Addresses, is_same_origin};
+
+    #[test]
+    fn an_origin_must_have_the_same_host_and_port() {
+        for (origin, host, is_same) in [
+            ("https://a.example", "A.example", true),
+            ("https://a.example", "a.example:443", true),
+            ("http://[::1]:7001", "[::1]:7001", true),
+            ("http://a.example", "a.example:443", false),
+            ("http://a.example:8080", "a.example", false),
+            ("http://b.a.example", "a.example", false),
+            ("capacitor://localhost", "localhost", false),
+            ("null", "null", false),
+            ("http://a.example", "", false),
+        ] {
+            assert_eq!(is_same_origin(origin, host), is_same, "{origin} {host}");
+        }
+    }
 
     #[test]
     fn a_local_guard_accepts_only_requests_from_this_machine() {

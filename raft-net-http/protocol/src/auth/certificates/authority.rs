@@ -127,7 +127,7 @@ impl Authority {
         let key: PrivateKeyDer<'static> = pem::key(&key).map_err(at(&key_file))?;
         let key: KeyPair = KeyPair::try_from(&key).map_err(at(&key_file))?;
         Ok(Authority {
-            certificate: pem::normalize(&certificate),
+            certificate: pem::normalize(&certificate, "x509").map_err(at(&certificate_file))?,
             issuer: Issuer::new(authority_parameters(&key), key),
             not_after: now + valid_for.min(left),
         })
