@@ -90,17 +90,9 @@ pub struct Config {
     /// Let the routes of `raft-net-http` accept requests with several writes or queries. Turn it off if a
     /// proxy or middleware checks, limits or logs each call. Default: true.
     pub client_batches: bool,
-    /// With `Some(false)`, a `Service` closes the routes for writes, sessions and queries that its program
-    /// has not opened. The node itself ignores this. Default: None.
-    pub client_routes: Option<bool>,
-    /// Let `StrictJson` of a `Service` accept the same JSON as the client routes, with the same errors.
-    /// Default: false.
-    pub uniform_json: bool,
     /// In a `Service`, large requests wait while the decoded values of others need this much memory. With 0,
-    /// none waits. Default: 0.
+    /// none waits. Default: 64 MiB.
     pub upload_bytes_max: usize,
-    /// Let the ids in an `EventStream` of a `Service` name the history of the cluster. Default: false.
-    pub feed_history: bool,
     /// Let the servers of `raft-net-http` tell systemd when the node has started. Turn it off if the program
     /// does that itself. Default: true.
     pub notify_systemd: bool,
@@ -118,9 +110,6 @@ pub struct Config {
     /// followers that are slightly behind. Fewer stay if they are larger than `snapshot_bytes`, or if the
     /// disk is short of space. Default: 10,000.
     pub trailing_entries: u64,
-    /// Take a snapshot before the first command, and then compact the first log entry. No later build,
-    /// setting or new node then changes the initial state. Use the same value on every node. Default: false.
-    pub initial_snapshot: bool,
     /// Maximum size of the snapshot data in one message, in bytes. At least 1. Default: 1 MiB.
     pub snapshot_chunk_bytes: u64,
     /// Maximum number of snapshot bytes that a node sends per second. The groups of a process share this
@@ -141,7 +130,7 @@ pub struct Config {
     pub interrupt_leader_tasks: bool,
     /// Give a member that returns with an empty disk its data and its role back, accept new nodes as
     /// learners, and record new addresses. A `Service` also repairs damaged files when it starts. Use the
-    /// same value on every node. Default: false.
+    /// same value on every node. Default: true.
     pub self_repair: bool,
     /// The wanted number of voters, until `raftctl resize` records another one. The leader promotes spares to
     /// reach it, and to replace voters that die or stop. A spare is a learner with a priority above 0. This
@@ -149,12 +138,9 @@ pub struct Config {
     /// takes over the data groups. Use the same value on every node. 0 turns this off. Default: 0.
     pub voters: u64,
     /// How long a node must make no progress before a spare replaces it. Time without a quorum does
-    /// not count. At least `election_timeout_max`. Default: 600 s.
+    /// not count. A node that returns later gets its place back. At least `election_timeout_max`. Default:
+    /// 600 s.
     pub voter_timeout: Duration,
-    /// Give a node its vote and its data groups back from the spare, even if it returns after
-    /// `voter_timeout`. This keeps the voters in their zones. Use the same value on every node. Default:
-    /// false.
-    pub voters_return: bool,
     /// Where the server of `raft-net-http` saves scheduled backups: a directory, or `s3://bucket/path` with
     /// its feature `s3`. The node itself ignores this. The server gets it only from `Settings` or
     /// `Listen::with_config`. Default: None.
@@ -166,7 +152,7 @@ pub struct Config {
     pub backup_keep: u64,
     /// Let the server of `raft-net-http` also save the log in `backup_to`, so that `replay` can return to any
     /// moment since the oldest backup. Nodes with several groups or shards ignore this. Use the same value on
-    /// every node. Default: false.
+    /// every node. Default: true.
     pub log_archive: bool,
     /// How long an applied entry waits before the node saves it in the log archive, in whole seconds.
     /// Default: 50 s.
@@ -178,18 +164,12 @@ pub struct Config {
     /// How long the cluster remembers an idempotency key, from 1 s to 90 days. Only the time with a leader
     /// counts. `None` means an hour. Default: None.
     pub idempotency_key_lifetime: Option<Duration>,
-    /// Maximum number of idempotency keys. Writes with further keys are refused. At least 1. With shards, the
-    /// limit applies to each shard. `None` means 500,000, but see `fair_key_limits`. Default: None.
+    /// Maximum number of idempotency keys. Writes with further keys are refused, and the last eighth is kept
+    /// for users with few keys. At least 1. With shards, the limit applies to each shard. `None` means four
+    /// million, which shards divide down to 572,000 each. Default: None.
     pub idempotency_keys_max: Option<u64>,
-    /// The same limit for the keys of one user. `None` means 10,000, or no limit with `fair_key_limits`.
-    /// Default: None.
+    /// The same limit for the keys of one user. `None` means no limit. Default: None.
     pub idempotency_user_keys_max: Option<u64>,
-    /// Keep the last eighth of `idempotency_keys_max` for users with few keys. Its `None` then means four
-    /// million, which shards divide down to 572,000 each. A user has no limit by default. Default: false.
-    pub fair_key_limits: bool,
-    /// Let the store of a `Service` pack its idempotency keys, which is faster. Releases before 0.1.6 refuse
-    /// such a database. After a change, the first new entry converts it. Default: false.
-    pub packed_keys: bool,
     /// The directory with a certificate of a public CA, which the server of `raft-net-http` presents to
     /// callers that ask for one of its names. The node itself ignores this. The server gets it only from
     /// `Settings`. Default: None.
@@ -222,38 +202,31 @@ impl Default for Config {
             shutdown_timeout: Duration::from_secs(10),
             drain_period: Duration::ZERO,
             client_batches: true,
-            client_routes: None,
-            uniform_json: false,
-            upload_bytes_max: 0,
-            feed_history: false,
+            upload_bytes_max: 64 << 20,
             notify_systemd: true,
             backup_holds_outboxes: true,
             idle_timeout: Duration::from_secs(620),
             snapshot_entries: 100_000,
             snapshot_bytes: 256 << 20,
             trailing_entries: 10_000,
-            initial_snapshot: false,
             snapshot_chunk_bytes: 1 << 20,
             snapshot_bytes_per_second: 0,
             scrub_bytes_per_second: 4 << 20,
             digest_interval: Duration::from_secs(300),
             large_state_bytes: 16 << 20,
             interrupt_leader_tasks: false,
-            self_repair: false,
+            self_repair: true,
             voters: 0,
             voter_timeout: Duration::from_secs(600),
-            voters_return: false,
             backup_to: None,
             backup_interval: Duration::from_secs(86_400),
             backup_keep: 7,
-            log_archive: false,
+            log_archive: true,
             archive_interval: Duration::from_secs(50),
             drill: false,
             idempotency_key_lifetime: None,
             idempotency_keys_max: None,
             idempotency_user_keys_max: None,
-            fair_key_limits: false,
-            packed_keys: false,
             public_certs: None,
         }
     }
@@ -286,17 +259,14 @@ impl Config {
     #[doc(hidden)]
     pub fn common_settings(&self) -> BTreeMap<String, String> {
         let (saves, seconds) = (self.backup_to.is_some(), |it: Duration| format!("{}s", it.as_secs()));
-        let all: [(&str, bool, String); 14] = [
+        let all: [(&str, bool, String); 11] = [
             ("self_repair", true, self.self_repair.to_string()),
             ("voters", true, self.voters.to_string()),
-            ("voters_return", self.voters > 0, self.voters_return.to_string()),
             ("lease_reads", true, self.lease_reads.to_string()),
             ("election_timeout_min_ms", self.lease_reads, self.election_timeout_min.as_millis().to_string()),
             ("skip_panics", true, self.skips_panics().to_string()),
             ("command_bytes_max", true, self.command_bytes_max.to_string()),
             ("digest_interval_ms", true, self.digest_interval.as_millis().to_string()),
-            ("client_routes", true, (self.client_routes != Some(false)).to_string()),
-            ("initial_snapshot", true, self.initial_snapshot.to_string()),
             ("log_archive", saves, self.log_archive.to_string()),
             ("backup_interval", saves, seconds(self.backup_interval)),
             ("backup_keep", saves, self.backup_keep.to_string()),

@@ -18,7 +18,7 @@ mod shard_write;
 mod shards;
 mod unread_forms;
 pub(crate) mod uploads;
-pub(crate) mod whole_floats;
+mod whole_floats;
 
 use std::{borrow::Cow, mem, sync::Arc};
 
@@ -49,7 +49,6 @@ use self::{
     key::{KeyHeader, submit_keyed, submit_keyed_to_shard},
     route::{AllowsBatches, FindsLeader, Routes, handler},
     session::{LimitsMax, header},
-    whole_floats::WholeFloats,
 };
 pub use self::{
     format::from_json,

@@ -7,7 +7,6 @@ pub use crate::{
         key::{KeyHeader, content_hash, fingerprint, submit_keyed, submit_keyed_to_shard},
         requests::Conversion,
         uploads::{Upload, Uploads},
-        whole_floats::WholeFloats,
     },
     auth::logged_in::LoggedIn,
     backups::{
@@ -24,7 +23,7 @@ pub use crate::{
         Embedded, OtherServer,
         guard::{
             anonymous::Anonymous,
-            body::{BodyBytesMax, UniformJson},
+            body::BodyBytesMax,
             cors::parse_origin,
             login::{FindPattern, Identify, LoginGate, NO_SESSIONS},
             login_layers::confirm_route,
@@ -32,4 +31,5 @@ pub use crate::{
             public::PublicPaths,
         },
     },
+    settings::removed::judge_removed_setting,
 };

@@ -38,6 +38,7 @@ mod file;
 mod next_start;
 mod ports;
 mod process;
+pub(crate) mod removed;
 mod secrets;
 mod sources;
 mod spelling;
@@ -48,7 +49,6 @@ mod values;
 use std::{
     collections::{BTreeMap, BTreeSet},
     error::Error,
-    net::IpAddr,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -95,7 +95,7 @@ pub struct Settings {
     pub address: String,
     /// The address for peers, if it differs from `address`.
     pub peer_address: Option<String>,
-    /// Whether the node waits until it is added to an existing cluster.
+    /// Whether an empty node waits for `raftctl init`, or until it is added to an existing cluster.
     pub join: bool,
     /// The backup from which the node starts a new cluster, if there is one: a file or a URL.
     pub restore: Option<PathBuf>,
@@ -183,14 +183,7 @@ impl Settings {
 
     /// Returns whether the cluster only serves to try something, so that it can create itself.
     fn is_trial(&self) -> bool {
-        let is_loopback = |address: &String| {
-            Address::parse(address).is_ok_and(|it| {
-                it.host() == "localhost" || it.host().parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
-            })
-        };
-        let is_alone_on_loopback: bool = self.members.keys().eq([&self.node_id])
-            && self.members.values().chain([&self.address]).chain(&self.peer_address).all(is_loopback);
-        self.raft.drill || is_development() || is_alone_on_loopback
+        self.raft.drill || is_development()
     }
 
     fn load_public_certificate(&self, values: &mut Values) {
@@ -444,7 +437,7 @@ impl From<&Settings> for Listen {
 
 /// Returns whether `raftctl dev` has started this process.
 fn is_development() -> bool {
-    std::env::var_os("RAFT_DEVELOPMENT").is_some()
+    raft_actor_protocol::is_variable_on("RAFT_DEVELOPMENT")
 }
 
 fn raft(values: &mut Values) -> Config {

@@ -13,7 +13,7 @@ use crate::{
 impl<S: BatchStateMachine> Node<Sessions<S>> {
     /// Does the same as [`Node::deliver`] for one of the state's [`OUTBOXES`](crate::StateMachine::OUTBOXES).
     /// Each has its own order, and delays no other one. The leader records its progress with a command of the
-    /// framework, which no client can submit. That needs release 0.1.4 and this outbox on every member.
+    /// framework, which no client can submit. Every member needs this outbox.
     ///
     /// # Panics
     ///
@@ -64,7 +64,7 @@ impl<S: BatchStateMachine> Node<Sessions<S>> {
             let pending = self.submit_encoded(None, since, built_in.encode_before(&encoded));
             async { Ok(pending.result().await?.1) }
         };
-        let (output, wait) = key.attempts(&self.0.config).send(BuiltIn::write, send).await?;
+        let (output, wait) = key.attempts().send(BuiltIn::SecondWrite, send).await?;
         if matches!(&output, SessionOutput::Output(it) if S::is_retryable(it)) {
             key.forget(&self.0.runtime, send).await;
         }

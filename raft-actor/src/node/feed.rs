@@ -143,12 +143,6 @@ impl<E: Serialize + DeserializeOwned> FeedReader<E> {
     pub fn last_id(&self) -> String {
         self.history.id_of(self.last)
     }
-
-    /// This is public only for `raft-service`.
-    #[doc(hidden)]
-    pub fn id_in_stream(&self) -> String {
-        if self.history.is_in_streams { self.last_id() } else { self.last.to_string() }
-    }
 }
 
 impl<E> fmt::Debug for FeedReader<E> {

@@ -46,8 +46,7 @@ pub async fn admit(member: &dyn AnyNode, from: NodeId, address: &str, is_witness
     }
     match member.change_membership(MembershipChange::join(from, address)).await {
         Ok(_) => Admission::Member,
-        // The first error comes from a leader of an older release.
-        Err(ChangeError::Invalid(MembershipError::ZeroNodeId | MembershipError::NotAMember(_))) => {
+        Err(ChangeError::Invalid(MembershipError::NotAMember(_))) => {
             Admission::NotYet(NEEDS_OPERATOR.to_owned())
         }
         Err(ChangeError::Invalid(error)) => Admission::Never(error.to_string()),
@@ -106,7 +105,8 @@ pub(super) fn log_wait(node: NodeId, self_repair: bool) {
     let awaited = if self_repair { "a running cluster" } else { "`raftctl member add`" };
     tracing::info!(
         target: LOG_TARGET,
-        %node, "this node is empty, so it waits for {awaited}; {FIRST_START}"
+        %node, "this node is empty, so it waits for {awaited}; {FIRST_START}; a program with several groups or \
+                without admin routes needs one start with `--join=false` instead"
     );
 }
 

@@ -306,7 +306,7 @@ impl Parts {
         let file: PathBuf = self.backup.clone()?;
         let is_witness = state_machine.machine_type().is_witness;
         let reason = "a node that joins a cluster receives its data from there; start it without the backup, \
-                      or without `join` to restore a new cluster";
+                      or with `join = false` to restore a new cluster";
         let membership = match self.joins {
             true => Err(StartError::Backup { file: file.clone(), reason: reason.to_owned() }),
             false => self.initial_membership(is_witness),

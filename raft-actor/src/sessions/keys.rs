@@ -10,13 +10,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::{config::Config, types::ShardId};
 
-/// The default limits for all keys and for those of one user. Each shard has the same ones, because all
-/// writes can go to one shard.
-const LIMITS_DEFAULT: (u64, u64) = (500_000, 10_000);
+/// The default limit for all keys, which the shards divide.
+const KEYS_MAX: u64 = 4_000_000;
 
-/// With `fair_key_limits`, the shards divide this limit. Without its reserve, each keeps the one above.
-const FAIR_KEYS_MAX: u64 = 4_000_000;
-const FAIR_SHARD_KEYS_MIN: u64 = 572_000;
+/// All writes can go to one shard, so each takes half a million keys without its reserve.
+const SHARD_KEYS_MIN: u64 = 572_000;
 
 /// A user with fewer keys can use the reserve. A small reserve lowers this, so that it serves several users.
 const FEW_KEYS: u64 = 1000;
@@ -53,24 +51,19 @@ impl KeyUse {
     /// no retry that another shard would apply again.
     pub(crate) fn new(request: KeyedRequest, config: &Config, shard: Option<(ShardId, u64)>) -> KeyUse {
         let (shard, shards) = shard.map_or((0, 1), |(shard, shards)| (u64::from(shard.0), shards));
-        let (keys_max, user_keys_max) = match config.fair_key_limits {
-            true => ((FAIR_KEYS_MAX / shards).max(FAIR_SHARD_KEYS_MIN), u64::MAX),
-            false => LIMITS_DEFAULT,
-        };
-        let user_keys_max = config.idempotency_user_keys_max.unwrap_or(user_keys_max);
         KeyUse {
             id: request.key,
             user: request.user.unwrap_or_default(),
             fingerprint: request.fingerprint.wrapping_add(shard << 48 | shard).to_be_bytes(),
             lifetime: config.key_lifetime(),
-            keys_max: config.idempotency_keys_max.unwrap_or(keys_max),
-            user_keys_max: request.user.map_or(u64::MAX, |_| user_keys_max),
+            keys_max: config.idempotency_keys_max.unwrap_or((KEYS_MAX / shards).max(SHARD_KEYS_MIN)),
+            user_keys_max: request.user.and(config.idempotency_user_keys_max).unwrap_or(u64::MAX),
         }
     }
 
-    /// With `fair_key_limits`, keeps the last eighth for users with few keys.
-    pub(crate) fn attempts(self, config: &Config) -> Attempts {
-        let reserve: u64 = if config.fair_key_limits { self.keys_max / 8 } else { 0 };
+    /// Keeps the last eighth for users with few keys.
+    pub(crate) fn attempts(self) -> Attempts {
+        let reserve: u64 = self.keys_max / 8;
         let user_keys_max = (reserve / 8).clamp(1, FEW_KEYS).min(self.user_keys_max);
         Attempts {
             any_user: KeyUse { keys_max: self.keys_max - reserve, ..self },

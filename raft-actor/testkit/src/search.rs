@@ -168,6 +168,7 @@ impl State {
         // With these timeouts, followers lose contact with their leader as soon as the clock moves. Only
         // actions move the clock.
         let mut config = Config::default();
+        config.self_repair = false;
         config.heartbeat_interval = Duration::from_nanos(1);
         config.election_timeout_min = Duration::from_nanos(1);
         config.election_timeout_max = Duration::from_secs(1 << 32);

@@ -64,7 +64,7 @@ impl Cluster<'_> {
         }
         match node {
             4 => command.env("RAFT_JOIN", "true"),
-            _ => command.env("RAFT_MEMBERS", self.processes.members(3)),
+            _ => command.env("RAFT_MEMBERS", self.processes.members(3)).env("RAFT_JOIN", "false"),
         };
         command
     }

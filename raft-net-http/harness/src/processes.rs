@@ -76,7 +76,9 @@ impl Processes {
         ]);
         match node > first_members {
             true => flags.push("--join".into()),
-            false => flags.extend(["--members".into(), self.members(first_members).into()]),
+            false => {
+                flags.extend(["--join=false".into(), "--members".into(), self.members(first_members).into()])
+            }
         }
         flags
     }

@@ -26,7 +26,7 @@ use raft_storage_file::Options;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    defaults::{ChosenDefaults, Defaults},
+    defaults::{ChosenDefaults, for_service},
     form,
     initial_state::InitialState,
     logging,
@@ -167,19 +167,6 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         self
     }
 
-    /// Chooses a list of defaults for the framework's settings. Use [`Defaults::V2`] in a new program.
-    /// [`default_setting`](ServiceBuilder::default_setting), a flag, a variable or the file can still change
-    /// each of them. Together with `settings`, this only closes the client routes.
-    ///
-    /// # Panics
-    ///
-    /// `read_settings` has already read the settings.
-    #[track_caller]
-    pub fn defaults(mut self, defaults: Defaults) -> ServiceBuilder<S, M> {
-        self.defaults.choose(defaults);
-        self
-    }
-
     /// Changes the default of one of the framework's settings, such as `self_repair`. A flag, a variable or
     /// the file can still set it. Call this before `read_settings`. It has no effect with `settings`.
     ///
@@ -245,7 +232,7 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
 
     fn into_program(self) -> Program {
         let machine = if let Machine::Ready(machine) = self.machine { Some(machine) } else { None };
-        self.defaults.for_program((self.program)(machine))
+        (self.program)(machine)
     }
 
     /// Runs the checks of `--check-config`.
@@ -263,7 +250,7 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
     }
 
     /// Reads the settings unless the builder has them, and returns a copy, for example to open your own
-    /// storage. Unlike [`Settings::of_this_process`], this applies the builder's `defaults`.
+    /// storage. Unlike [`Settings::of_this_process`], this applies each `default_setting`.
     pub fn load_settings(mut self) -> (ServiceBuilder<S, M>, Settings) {
         // A program that passes its own settings may already serve other clients.
         if self.settings.is_none() {
@@ -343,7 +330,7 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
     pub async fn start(mut self) -> Result<Service<S, M>, Box<dyn Error>> {
         let settings: Settings;
         (self, settings) = self.load_settings();
-        let settings = self.defaults.complete(settings);
+        let settings = for_service(settings);
         logging::start();
         if settings.witness {
             return Err(WITNESS.into());

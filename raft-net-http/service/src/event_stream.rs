@@ -49,9 +49,9 @@ pub(crate) const LAST_EVENT_ID: &str = "last-event-id";
 /// header, it comes from the query parameter `after`. An empty value counts as absent. If the number is
 /// malformed, the request fails before the handler runs.
 ///
-/// With the [recommended defaults](crate::Defaults::V2), an id also names the history of its cluster. If that
-/// is another one, the extractor has a number that no feed knows, so the client gets `behind`. Only the
-/// server of the node, or one with [its routes](crate::Service::routes), can check this.
+/// An id also names the history of its cluster. If that is another one, the extractor has a number that no
+/// feed knows, so the client gets `behind`. Only the server of the node, or one with
+/// [its routes](crate::Service::routes), can check this.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LastEventId(Option<u64>);
 
@@ -130,7 +130,7 @@ impl EventStream {
     {
         let (first, state) = match reader {
             // This reader has an id from another history, and gets `behind` at once.
-            Ok(reader) if reader.last_number() == u64::MAX && reader.id_in_stream().contains('-') => {
+            Ok(reader) if reader.last_number() == u64::MAX && reader.last_id().contains('-') => {
                 (RETRY.to_owned(), Some((reader, select)))
             }
             Ok(reader) => (RETRY.to_owned() + &numbered("position", &reader), Some((reader, select))),
@@ -167,11 +167,7 @@ async fn next_message<E: Serialize + DeserializeOwned, T: Serialize>(
                 reason: format!("cannot write event {number} as JSON: {error}"),
             })?;
             // A `RawValue` can have line breaks between its tokens, which would end the message.
-            return Ok(format!(
-                "id: {}\ndata: {}\n\n",
-                reader.id_in_stream(),
-                json.replace(['\r', '\n'], " ")
-            ));
+            return Ok(format!("id: {}\ndata: {}\n\n", reader.last_id(), json.replace(['\r', '\n'], " ")));
         }
         deadline = deadline.min(Instant::now() + SKIP_DELAY);
     }
@@ -179,7 +175,7 @@ async fn next_message<E: Serialize + DeserializeOwned, T: Serialize>(
 
 /// Scripts never see a message without data, and Firefox ignores its id.
 fn numbered<E: Serialize + DeserializeOwned>(kind: &str, reader: &FeedReader<E>) -> String {
-    format!("event: {kind}\nid: {}\ndata: {}\n\n", reader.id_in_stream(), reader.last_number())
+    format!("event: {kind}\nid: {}\ndata: {}\n\n", reader.last_id(), reader.last_number())
 }
 
 fn failure(error: &Error) -> String {

@@ -64,7 +64,6 @@ pub use self::{
     builder::ServiceBuilder,
     client::{Client, Producer, ShardClient, connect, connect_named, connect_sharded},
     conversion::Conversion,
-    defaults::Defaults,
     error::Error,
     event_stream::{EventStream, LastEventId},
     idempotency_key::IdempotencyKey,

@@ -57,9 +57,6 @@ enum Command {
         /// Export even if an import would not give the same state
         #[arg(long)]
         lossy: bool,
-        /// Print whole floats as numbers, and list them in the field `floats`. The recommended defaults do so
-        #[arg(long)]
-        plain_floats: bool,
     },
     /// Make a backup from an export
     Import {
@@ -113,10 +110,7 @@ pub(crate) fn run(
     out: &mut (dyn Write + Send),
 ) -> Result<String> {
     let work = move || match Arguments::try_parse_from(arguments)?.command {
-        Command::Export { backup, out: file, lossy, plain_floats } => {
-            let has_plain_floats: bool = plain_floats || program.has_plain_floats;
-            export::run(Program { has_plain_floats, ..program }, &backup, file, lossy, out)
-        }
+        Command::Export { backup, out: file, lossy } => export::run(program, &backup, file, lossy, out),
         Command::Import { file, out } => import::run(program, &file, &out),
         Command::Replay(options) => replay::run(program, &options, out),
     };

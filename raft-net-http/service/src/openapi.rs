@@ -9,7 +9,6 @@ use std::{any::TypeId, sync::Arc};
 use actix_web::{HttpResponse, web};
 use raft_actor::{BatchStateMachine, Encoding, Queries, Sharded};
 use raft_actor_client::{internal::OPENAPI_PATH, requests::JSON};
-use raft_net_http::internal::WholeFloats;
 use schemars::JsonSchema;
 
 use self::schemas::{Describe, Schemas};
@@ -98,7 +97,7 @@ fn describe(server: &mut Arc<ServerParts>, encoding: Encoding, operations: Vec<O
         let body = web::Bytes::from(format!("{:#}\n", document::of(server, schemas.clone())));
         let send = move || std::future::ready(HttpResponse::Ok().content_type(JSON).body(body.clone()));
         let resource = web::resource(OPENAPI_PATH).get(send.clone()).head(send);
-        app.app_data(WholeFloats).service(resource.wrap(server.settings.admin_guard()));
+        app.service(resource.wrap(server.settings.admin_guard()));
     };
     ServerParts::make_mut(server).description = Some(Description { requests, mount: Arc::new(mount) });
 }

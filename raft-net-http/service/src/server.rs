@@ -72,9 +72,9 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
         self.with_queries()
     }
 
-    /// Opens `/raft/v1/write`, `/raft/v1/session` and `/raft/v1/query`, which the
-    /// [recommended defaults](crate::Defaults::V2) close. Every caller with the role `client` can then submit
-    /// any command, past your handlers. [`Service::with_command_check`] opens them with a check.
+    /// Opens `/raft/v1/write`, `/raft/v1/session` and `/raft/v1/query`. Every caller with the role `client`
+    /// can then submit any command, past your handlers. [`Service::with_command_check`] opens them with a
+    /// check.
     #[must_use = "only the returned handle serves these routes"]
     pub fn with_client_routes(mut self) -> Service<S, M> {
         ServerParts::make_mut(&mut self.server).closed = &[];
@@ -188,7 +188,7 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
         self
     }
 
-    /// Opens only `/raft/v1/query`, if the [recommended defaults](crate::Defaults::V2) have closed it.
+    /// Opens only `/raft/v1/query`.
     #[must_use = "only the returned handle serves queries"]
     pub fn with_queries(mut self) -> ShardedService<S, M> {
         ServerParts::make_mut(&mut self.server).open_queries();

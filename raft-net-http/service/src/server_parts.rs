@@ -6,6 +6,7 @@
 use std::{
     any::TypeId,
     collections::BTreeSet,
+    future::ready,
     process::ExitCode,
     sync::{
         Arc, Mutex, PoisonError,
@@ -30,9 +31,7 @@ use raft_net_http::{
     Endpoint, Settings,
     api::Failure,
     cannot_start,
-    internal::{
-        CommandCheck, Embedded, FindPattern, OtherServer, PublicPaths, UniformJson, Uploads, WholeFloats,
-    },
+    internal::{CommandCheck, Embedded, FindPattern, OtherServer, PublicPaths, Uploads},
     run,
     run::Served,
 };
@@ -130,9 +129,8 @@ impl ServerParts {
         let (public, embedded) = (PublicPaths::default(), Embedded::new((&settings).into()));
         let command_check = CommandCheck::default();
         let (own_api, description) = (None, None);
-        let is_closed: bool = settings.raft.client_routes == Some(false);
         ServerParts {
-            closed: if is_closed { &[WRITE_PATH, SESSION_PATH, QUERY_PATH] } else { &[] },
+            closed: &[WRITE_PATH, SESSION_PATH, QUERY_PATH],
             uploads: Uploads::new(settings.raft.upload_bytes_max),
             history,
             nodes,
@@ -261,9 +259,6 @@ impl ServerParts {
         if let Some(uploads) = &self.uploads {
             app.app_data(uploads.clone());
         }
-        if self.settings.raft.uniform_json {
-            app.app_data(UniformJson).app_data(WholeFloats);
-        }
     }
 
     fn mount_framework(&self, app: &mut web::ServiceConfig) {
@@ -282,8 +277,9 @@ impl ServerParts {
             // An application's routes must not hide the admin routes. Those of `ShardApi` replace some.
             Some(own_api) => app.configure(self.admin.routes()).configure(&**own_api),
             None => {
-                for path in self.closed.iter().filter(|_| is_unchecked) {
-                    app.service(web::resource(*path).to(refuse_closed));
+                for &path in self.closed.iter().filter(|_| is_unchecked) {
+                    let endpoint = self.endpoint.clone();
+                    app.service(web::resource(path).to(move || ready(refuse_closed(&endpoint, path))));
                 }
                 if has_login {
                     self.callers.mount(app, &self.settings);
@@ -299,7 +295,12 @@ impl ServerParts {
     }
 }
 
-async fn refuse_closed() -> Result<HttpResponse, Failure> {
+fn refuse_closed(endpoint: &Endpoint, path: &str) -> Result<HttpResponse, Failure> {
+    let notice = format!(
+        "A client has called {path}, which this program has not opened. If clients need it, call \
+         `with_command_check` or `with_client_routes`."
+    );
+    endpoint.warn(ProblemKind::RouteIsClosed, &notice);
     let message = "this program has not opened the route; use its own routes, or let it call \
                    `with_client_routes`, `with_command_check` or `with_queries`";
     Err(Failure(ApiError::new(ErrorKind::Forbidden, message)))

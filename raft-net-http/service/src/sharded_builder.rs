@@ -18,7 +18,7 @@ use raft_storage_file::Options;
 
 use crate::{
     builder::exit,
-    defaults::{ChosenDefaults, Defaults},
+    defaults::{ChosenDefaults, for_service},
     initial_state::InitialState,
     logging,
     offline::{self, program::Program},
@@ -116,17 +116,6 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
         ShardedServiceBuilder { settings: Some(settings), ..self }
     }
 
-    /// Does the same as [`ServiceBuilder::defaults`](crate::ServiceBuilder::defaults).
-    ///
-    /// # Panics
-    ///
-    /// `read_settings` has already read the settings.
-    #[track_caller]
-    pub fn defaults(mut self, defaults: Defaults) -> ShardedServiceBuilder<S, M> {
-        self.defaults.choose(defaults);
-        self
-    }
-
     /// Does the same as [`ServiceBuilder::default_setting`](crate::ServiceBuilder::default_setting).
     ///
     /// # Panics
@@ -171,17 +160,13 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
 
     /// Does the same as [`ServiceBuilder::run_subcommand`](crate::ServiceBuilder::run_subcommand).
     pub fn run_subcommand(self) -> ShardedServiceBuilder<S, M> {
-        if offline::is_requested() { offline::run_and_exit(self.program()) } else { self }
+        if offline::is_requested() { offline::run_and_exit(Program::sharded::<M>()) } else { self }
     }
 
     /// Runs a subcommand in this process, and returns its summary. This is public only for our tests.
     #[doc(hidden)]
     pub fn run_offline(self, arguments: &[&str], out: &mut Vec<u8>) -> offline::Result<String> {
-        offline::run(self.program(), ["node"].iter().chain(arguments).map(Into::into).collect(), out)
-    }
-
-    fn program(&self) -> Program {
-        self.defaults.for_program(Program::sharded::<M>())
+        offline::run(Program::sharded::<M>(), ["node"].iter().chain(arguments).map(Into::into).collect(), out)
     }
 
     /// Does the same as [`ServiceBuilder::log_options`](crate::ServiceBuilder::log_options).
@@ -227,7 +212,7 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
     pub async fn start(mut self) -> Result<ShardedService<S, M>, Box<dyn Error>> {
         let settings: Settings;
         (self, settings) = self.load_settings();
-        let (uses_files, settings) = (self.storage.is_none(), self.defaults.complete(settings));
+        let (uses_files, settings) = (self.storage.is_none(), for_service(settings));
         logging::start();
         let runtime: SharedRuntime = match self.parts.runtime.clone() {
             Some(runtime) => runtime,

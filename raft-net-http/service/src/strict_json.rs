@@ -6,7 +6,7 @@ use actix_web::{FromRequest, HttpRequest, dev::Payload, web::Bytes};
 use raft_actor_client::error::ErrorKind;
 use raft_net_http::{
     api::Failure,
-    internal::{BodyHash, JsonRules, UniformJson, Upload, complete, is_same_origin},
+    internal::{BodyHash, JsonRules, Upload, complete, is_same_origin},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -20,8 +20,8 @@ use crate::error::Error;
 /// A web page of another origin must declare the body as JSON, which needs a CORS preflight. Other clients
 /// may omit the content type. In an `Option` of actix-web, a refused body is `None`, as with `Json`.
 ///
-/// With the [recommended defaults](crate::Defaults::V2), it also accepts a byte order mark and `2.0` for an
-/// integer, each of its errors is JSON, and large bodies share a memory budget.
+/// It accepts a byte order mark, and `2.0` for an integer. Each of its errors is JSON, and large bodies share
+/// a memory budget.
 #[derive(Clone, Copy, Debug)]
 pub struct StrictJson<T>(pub T);
 
@@ -34,15 +34,10 @@ impl<T: Serialize + DeserializeOwned + 'static> FromRequest for StrictJson<T> {
         BodyHash::watch(request, payload);
         let (body, encoding) =
             (Bytes::from_request(request, payload), request.headers().get(ENCODING).cloned());
-        let is_uniform = request.app_data::<UniformJson>().is_some();
-        let rules = JsonRules {
-            body_bytes_max: request.app_data().copied(),
-            is_uniform,
-            upload: Upload::of(request),
-        };
+        let rules = JsonRules { body_bytes_max: request.app_data().copied(), upload: Upload::of(request) };
         Box::pin(async move {
             checked?;
-            let body = if is_uniform { complete(body.await).map_err(Failure)? } else { body.await? };
+            let body = complete(body.await).map_err(Failure)?;
             Ok(StrictJson(rules.read(&body, encoding.as_ref().map(|it| it.as_bytes())).await?))
         })
     }

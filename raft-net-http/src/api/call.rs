@@ -21,8 +21,8 @@ use raft_actor_protocol::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Body, Budget, Failure, Format, KeyHeader, Refusal, SessionHeaders, WholeFloats, check, format::complete,
-    header, invalid, whole_floats,
+    Body, Budget, Failure, Format, KeyHeader, Refusal, SessionHeaders, check, format::complete, header,
+    invalid, whole_floats,
 };
 use crate::auth::logged_in::LoggedIn;
 
@@ -87,8 +87,7 @@ impl Call {
         &self,
         body: Body,
     ) -> Result<T, Failure> {
-        let is_lenient =
-            matches!(self.format, Format::Json) && self.request.app_data::<WholeFloats>().is_some();
+        let is_lenient = matches!(self.format, Format::Json);
         let (body, read) = (complete(body)?, |body: &[u8]| self.format.read_for::<S, T>(body));
         self.budget.spend_on(body.len(), || {
             if is_lenient { whole_floats::decode(&body, &read) } else { read(&body) }

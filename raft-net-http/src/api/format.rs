@@ -134,8 +134,6 @@ pub fn from_json<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<T, Fail
 #[allow(missing_docs, reason = "the type is no part of the stable API")]
 pub struct JsonRules {
     pub body_bytes_max: Option<BodyBytesMax>,
-    /// The setting `uniform_json`.
-    pub is_uniform: bool,
     pub upload: Option<Upload>,
 }
 
@@ -158,11 +156,8 @@ impl JsonRules {
         encoding: Option<&[u8]>,
     ) -> Result<T, Failure> {
         let budget = Budget::new(self.body_bytes_max, body.len(), self.upload);
-        let json = body.strip_prefix(BYTE_ORDER_MARK).filter(|_| self.is_uniform).unwrap_or(body);
-        let decoded = budget.spend_on(body.len(), || match self.is_uniform {
-            true => whole_floats::decode(json, &strict_json),
-            false => strict_json(json),
-        });
+        let json = body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body);
+        let decoded = budget.spend_on(body.len(), || whole_floats::decode(json, &strict_json));
         decoded.or_else(|failure| unread_forms::check_body(encoding, true, json).and(Err(failure)))
     }
 }

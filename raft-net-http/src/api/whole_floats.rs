@@ -12,11 +12,6 @@ use super::{Failure, budget::accept_whole_floats};
 /// Each trial decodes the whole request.
 const TRIALS_MAX: usize = 64;
 
-/// With this application data, the routes accept such integers, as an OpenAPI document promises. This type is
-/// public only for `raft-service`.
-#[derive(Debug)]
-pub struct WholeFloats;
-
 pub(super) fn decode<T>(json: &[u8], read: &dyn Fn(&[u8]) -> Result<T, Failure>) -> Result<T, Failure> {
     accept_whole_floats();
     // serde builds tagged enums and flattened fields from a copy, so only a trial shows what they need.

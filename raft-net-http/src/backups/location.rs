@@ -10,7 +10,7 @@ use raft_actor_protocol::parse_bool;
 use super::{destination::Destination, directory::Directory};
 
 /// The directory of the log archive in `backup_to`. Releases before 0.1.6 ignore it.
-pub(super) const ARCHIVE: &str = "archive";
+pub(crate) const ARCHIVE: &str = "archive";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Location {

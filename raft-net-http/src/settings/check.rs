@@ -14,7 +14,10 @@ use rustix::{
 };
 
 use super::{Settings, SettingsError};
-use crate::backups::{fetch::read_header, location::Location};
+use crate::backups::{
+    fetch::read_header,
+    location::{ARCHIVE, Location},
+};
 
 /// The deepest files that identify data are `group7/raft/META` and `group7/snapshots/*.snap`.
 const DEPTH_MAX: usize = 3;
@@ -109,8 +112,8 @@ impl Settings {
 
     fn check_backup(&self, file: &Path, is_sharded: Option<bool>) -> Result<(), String> {
         if self.join {
-            return Err("a node that joins a cluster receives its data from there; remove one of `restore` \
-                        and `join`"
+            return Err("a node that joins a cluster receives its data from there; remove `restore`, and \
+                        create a new cluster with `raftctl init --restore`"
                 .to_owned());
         }
         // In a program with several groups, group 7 restores `<file>.7`.
@@ -131,7 +134,10 @@ impl Settings {
     /// Contacts no bucket, so that its outage fails no check before a restart.
     fn check_backup_directory(&self) -> Result<(), String> {
         match self.check_backup_to()? {
-            Some(Location::Directory(path)) if !self.witness => check_new_directory(&path),
+            Some(Location::Directory(path)) if !self.witness => {
+                check_new_directory(&path)?;
+                if self.raft.log_archive { check_new_directory(&path.join(ARCHIVE)) } else { Ok(()) }
+            }
             _ => Ok(()),
         }
     }

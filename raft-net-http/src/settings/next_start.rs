@@ -17,7 +17,6 @@ use raft_actor::{
 use super::{
     Settings, Sources,
     check::{check_data, check_trace},
-    is_development,
     values::Origin,
 };
 use crate::common::next_start::{NextStart, Outlook};
@@ -26,7 +25,7 @@ use crate::common::next_start::{NextStart, Outlook};
 const VALID_FOR: Duration = Duration::from_secs(5);
 
 const JOIN_IS_OFF: &str = "`join` is off, so nodes that lose their disks could form a second cluster. Once \
-    the cluster is healthy, set `join = true` for the next start.";
+    the cluster is healthy, remove `join = false` for the next start.";
 
 /// The origins by data directory. `Settings` can't carry one, because programs may name all its fields.
 static ORIGINS: Mutex<BTreeMap<PathBuf, Arc<Origin>>> = Mutex::new(BTreeMap::new());
@@ -135,6 +134,5 @@ fn sources(Origin { file, environment, flags, .. }: &Origin) -> Sources {
 }
 
 fn lacks_join(settings: &Settings, is_auto: bool) -> bool {
-    let is_trial = is_auto || settings.raft.drill || is_development();
-    settings.raft.self_repair && !settings.join && !is_trial
+    settings.raft.self_repair && !settings.join && !is_auto && !settings.is_trial()
 }

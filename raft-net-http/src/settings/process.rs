@@ -6,9 +6,10 @@ use clap::{Arg, ArgAction, ArgMatches};
 
 use super::{
     DEFINITIONS, Definition, Settings, SettingsError, Sources, Values, command_with_settings,
-    table::{in_effect, is_ours, is_taken},
+    table::{assert_distinct, in_effect, is_ours},
+    values::warn,
 };
-use crate::{LogWriter, run::EXIT_REFUSED};
+use crate::run::EXIT_REFUSED;
 
 /// The options that are not settings.
 const OPTIONS: [&str; 4] = ["check_config", "config", "help", "version"];
@@ -27,10 +28,7 @@ pub(super) fn read(
     let definitions: Vec<Definition> = with_own(own);
     let matches: ArgMatches = parse_arguments(own);
     let sources: Sources = Sources::from_matches(&matches, &definitions);
-    for warning in sources.warnings(&definitions) {
-        let _ = LogWriter::stderr().write_all(format!("{warning}\n").as_bytes());
-        LogWriter::drain();
-    }
+    sources.warnings(&definitions).iter().for_each(|warning| warn(warning));
     let read = sources.read(&definitions).and_then(|mut values| {
         let settings = Settings::read(&mut values);
         read_own(&mut values);
@@ -50,15 +48,12 @@ pub(super) fn read(
     })
 }
 
-/// Refuses a name of the framework, because the node would take the value, and the program would get none.
+/// `--help` ends the process before the sources are read, so this checks the names at once.
 fn with_own(own: &[Definition]) -> Vec<Definition> {
     let all: Vec<Definition> = [DEFINITIONS, own].concat();
-    for Definition { name, .. } in own.iter().filter(|it| !is_ours(it)) {
-        let is_setting: bool = DEFINITIONS.iter().any(|it| it.name == *name) && !is_taken(&all, name);
-        assert!(
-            !is_setting && !OPTIONS.contains(name),
-            "the framework uses the name `{name}`; give the program's setting another one"
-        );
+    assert_distinct(&all);
+    if let Some(Definition { name, .. }) = own.iter().find(|it| OPTIONS.contains(&it.name)) {
+        panic!("the framework uses the name `{name}`; give the program's setting another one");
     }
     all
 }

@@ -18,7 +18,7 @@ use toml_writer::{ToTomlValue, TomlStringBuilder};
 use super::{
     Definition, SettingsError, Values,
     backups::printable_value,
-    file, spelling, table,
+    file, removed, spelling, table,
     values::{Origin, is_unset},
 };
 
@@ -47,9 +47,9 @@ impl Sources {
     pub fn from_matches(matches: &ArgMatches, definitions: &[Definition]) -> Sources {
         let mut sources = Sources::of_this_process();
         sources.file = matches.get_one::<PathBuf>("config").cloned();
-        for setting in definitions {
-            if let Some(value) = matches.get_one::<String>(setting.name) {
-                sources.flags.insert(setting.name.to_owned(), value.clone());
+        for name in known_names(definitions) {
+            if let Some(value) = matches.get_one::<String>(name) {
+                sources.flags.insert(name.to_owned(), value.clone());
             }
         }
         sources
@@ -60,11 +60,14 @@ impl Sources {
     /// # Errors
     ///
     /// The file is missing, or is not valid TOML.
+    ///
+    /// # Panics
+    ///
+    /// One of the program's own settings has the name of one of the framework's.
     pub fn read(&self, definitions: &[Definition]) -> Result<Values, SettingsError> {
-        // Repeated names stay: the first definition decides whether a setting is required.
-        let kept = table::without_taken(definitions).copied().collect();
+        table::assert_distinct(definitions);
         let (content, Sources { file, mut environment, flags }) = (self.read_file()?, self.clone());
-        let mut values = Values::new(self.merge(content.clone(), definitions), definitions, kept);
+        let mut values = Values::new(self.merge(content.clone(), definitions), definitions);
         environment.retain(|name, _| name.starts_with("RAFT_"));
         let definitions: Vec<Definition> = definitions.to_vec();
         values.origin = Some(Origin { file, environment, flags, definitions, content, is_join_auto: false });
@@ -105,7 +108,7 @@ impl Sources {
             let name: String = variable.strip_prefix("RAFT_").filter(|_| !is_blank(text))?.to_lowercase();
             let is_from_kubernetes: bool = is_link(variable, text)
                 || ["_SERVICE_HOST", "_SERVICE_PORT"].iter().any(|it| variable.contains(it));
-            if is_from_kubernetes || definitions.iter().any(|it| it.name == name) {
+            if is_from_kubernetes || known_names(definitions).any(|it| it == name) {
                 return None;
             }
             let meant: String = spelling::closest(&name, definitions)?.to_uppercase();
@@ -141,11 +144,15 @@ impl Sources {
         variables.sort_by(|one, other| other.cmp(one));
         let setting = |(variable, text): (&String, &String)| {
             let name: String = variable.strip_prefix("RAFT_")?.to_lowercase();
-            let is_setting: bool = !is_link(variable, text) && definitions.iter().any(|it| it.name == name);
+            let is_setting: bool = !is_link(variable, text) && known_names(definitions).any(|it| it == name);
             is_setting.then(|| (name, text_from("the environment", text)))
         };
         variables.into_iter().filter_map(setting).collect()
     }
+}
+
+fn known_names(definitions: &[Definition]) -> impl Iterator<Item = &'static str> {
+    definitions.iter().map(|it| it.name).chain(removed::names(definitions))
 }
 
 /// Kubernetes sets `RAFT_PORT=tcp://...` in every pod if a service has the name `raft`.
@@ -165,15 +172,16 @@ pub fn command_with_settings(command: Command, definitions: &[Definition]) -> Co
         .help("Configuration file (TOML)");
     // If an option is given twice, the last value is used.
     let command = command.arg(file).args_override_self(true);
-    table::in_effect(definitions).fold(command, |command, setting| {
-        let flag = Arg::new(setting.name).long(setting.name.replace('_', "-")).help(setting.about);
+    let option = |name: &'static str| Arg::new(name).long(name.replace('_', "-"));
+    let switch = |flag: Arg| flag.num_args(0..=1).default_missing_value("true");
+    let command = command.args(removed::names(definitions).map(|name| switch(option(name)).hide(true)));
+    command.args(table::in_effect(definitions).map(|setting| {
         // Otherwise, the error for `-1` would not name the setting.
-        let flag: Arg = flag.allow_negative_numbers(true);
-        // An option that is off by default can be turned on without a value, also if the program has changed
-        // the default of the framework.
-        let is_switch = table::original(setting).unwrap_or(setting).default == "false";
-        command.arg(if is_switch { flag.num_args(0..=1).default_missing_value("true") } else { flag })
-    })
+        let flag: Arg = option(setting.name).help(setting.about).allow_negative_numbers(true);
+        // A switch needs no value, also if the program has changed the default of the framework.
+        let Definition { name, default, .. } = table::original(setting).unwrap_or(setting);
+        if *name == "join" || default.parse::<bool>().is_ok() { switch(flag) } else { flag }
+    }))
 }
 
 /// A text such as `7` keeps its quotes if the default or the example shows that the setting is a text.

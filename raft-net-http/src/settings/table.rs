@@ -30,40 +30,6 @@ const VOTERS_MAX: u64 = 999;
 /// A container without a CPU limit sees all cores of its host.
 const AUTO_WORKERS_MAX: usize = 8;
 
-/// The settings that are newer than a release. A program may have one of its own with such a name.
-const ADDED: &[&str] = &[
-    "apply_inline",
-    "archive_interval",
-    "backup_holds_outboxes",
-    "backup_interval",
-    "backup_keep",
-    "backup_to",
-    "client_batches",
-    "client_routes",
-    "drain_period_ms",
-    "drill",
-    "fair_key_limits",
-    "feed_history",
-    "idempotency_key_lifetime",
-    "idempotency_keys_max",
-    "idempotency_user_keys_max",
-    "idle_timeout_ms",
-    "initial_snapshot",
-    "interrupt_leader_tasks",
-    "large_state_bytes",
-    "log_archive",
-    "notify_systemd",
-    "packed_keys",
-    "public_certs",
-    "self_repair",
-    "skip_panics",
-    "uniform_json",
-    "upload_bytes_max",
-    "voter_timeout",
-    "voters",
-    "voters_return",
-];
-
 /// Returns the row of the table that equals this definition, apart from the default.
 pub(super) fn original(definition: &Definition) -> Option<&'static Definition> {
     DEFINITIONS.iter().find(|row| (row.name, row.about) == (definition.name, definition.about))
@@ -73,22 +39,22 @@ pub(super) fn is_ours(definition: &Definition) -> bool {
     original(definition).is_some()
 }
 
-pub(super) fn is_taken(definitions: &[Definition], name: &str) -> bool {
-    let has = |ours: bool| definitions.iter().any(|it| it.name == name && is_ours(it) == ours);
-    ADDED.contains(&name) && has(true) && has(false)
+/// Refuses a name of the framework, because the node would take the value, and the program would get none.
+pub(super) fn assert_distinct(definitions: &[Definition]) {
+    for Definition { name, .. } in definitions.iter().filter(|it| !is_ours(it)) {
+        assert!(
+            !definitions.iter().any(|it| it.name == *name && is_ours(it)),
+            "the framework uses the name `{name}`; give the program's setting another one"
+        );
+    }
 }
 
-/// Omits the rows of this table whose names the program has taken.
-pub(super) fn without_taken(definitions: &[Definition]) -> impl Iterator<Item = &Definition> {
-    definitions.iter().filter(move |it| !(is_taken(definitions, it.name) && is_ours(it)))
-}
-
-/// Returns one definition for each name: that of the program if it has taken the name, or else the last one.
+/// Returns the last definition of each name.
 pub(super) fn in_effect(definitions: &[Definition]) -> impl Iterator<Item = &Definition> {
-    let is_last = move |(index, it): &(usize, &Definition)| {
-        without_taken(definitions).skip(index + 1).all(|later| later.name != it.name)
+    let is_last = |(index, it): &(usize, &Definition)| {
+        definitions[index + 1..].iter().all(|later| later.name != it.name)
     };
-    without_taken(definitions).enumerate().filter(is_last).map(|(_, definition)| definition)
+    definitions.iter().enumerate().filter(is_last).map(|(_, definition)| definition)
 }
 
 /// Each row is `constructor(name, default or example) => field: value, help;`, with a constructor of
@@ -116,10 +82,7 @@ macro_rules! table {
         /// Reads the rows of `Config`.
         pub(super) fn read_config($values: &mut Values) -> Config {
             let mut config = Config::default();
-            $(
-                let $name = $raft_key;
-                if !is_taken(&$values.all, $name) { config.$raft_field = $raft; }
-            )*
+            $(let $name = $raft_key; config.$raft_field = $raft;)*
             config
         }
     };
@@ -143,21 +106,21 @@ table! {
         => peer_address: Some(values.address(name)).filter(|address| !address.is_empty()),
         "Address on which the node listens for other nodes, as host:port. By default, the node\n\
          uses `address` for both clients and nodes.";
-    new("join", "false") => join: read_join(values, name),
+    new("join", "auto") => join: read_join(values, name),
         "An empty node waits for its cluster, so it never forms a second one. `raftctl init` creates the\n\
          cluster. With `self_repair`, the node asks the nodes in `members` to add it, and otherwise waits\n\
-         for `raftctl member add`. `auto` is true, except in a drill, in `raftctl dev`, and for a single\n\
-         node on loopback.";
+         for `raftctl member add`. `auto` is true, except in a drill and in `raftctl dev`. If this is\n\
+         false, empty nodes create a cluster by themselves.";
     required("members", r#"["1=127.0.0.1:7001", "2=127.0.0.1:7002", "3=127.0.0.1:7003"]"#)
         => members: read_members(values, name, join, &data),
         "Initial members of the cluster, as id=host:port. Use the same list on all initial members. The\n\
          other nodes connect to these addresses. After the first start, the list only supplies addresses.\n\
          In an environment variable or an option, separate the members with commas or spaces.";
     optional("restore", "orders.backup") => restore: read_location(values, name),
-        "Backup, as a file or as s3://bucket/path/file. If the data directory is empty, the node starts a\n\
-         new cluster with its data. Use the same backup, and a new `cluster_id`, on all initial members.\n\
-         With `self_repair`, it joins a running cluster instead. This never changes the data of a node. A\n\
-         sharded node needs the backup until `raftctl health` succeeds.";
+        "Backup, as a file or as s3://bucket/path/file, for a drill or with `join = false`. Empty nodes then\n\
+         start a new cluster with its data, unless their cluster runs. Use the same backup, and a new\n\
+         `cluster_id`, on all initial members. This never changes the data of a node. A sharded node needs\n\
+         the backup until `raftctl health` succeeds. Other nodes wait for `raftctl init --restore`.";
     new("witness", "false") => witness: values.flag(name),
         "Run as a witness, which votes and keeps the log, but has no state machine. Also list the node in\n\
          `witnesses`, or add it with `raftctl member add --witness`.";
@@ -194,7 +157,7 @@ table! {
          grows without limit. By default, there is no trace.";
 
     [Config]
-    new("self_repair", "false") => self_repair: values.flag(name),
+    new("self_repair", "true") => self_repair: values.flag(name),
         "Heal without an operator. A member that returns with an empty disk gets its data and its role\n\
          back. A node repairs damaged files when it starts, if the other voters have the data. New nodes\n\
          join as learners, and the cluster records new addresses. Use the same value on every node.";
@@ -205,10 +168,7 @@ table! {
          over the data groups of a dead one. Use the same value on every node. 0 turns this off.";
     new("voter_timeout", "10m") => voter_timeout: read_period(values, name).unwrap_or_default(),
         "How long a node must make no progress before a spare replaces it, such as 30s or 1h. Time\n\
-         without a quorum does not count.";
-    new("voters_return", "false") => voters_return: values.flag(name),
-        "Give a node its vote and its data groups back from the spare, even if it returns after\n\
-         `voter_timeout`. This keeps the voters in their zones. Use the same value on every node.";
+         without a quorum does not count. A node that returns later gets its place back.";
     new("heartbeat_interval_ms", "50") => heartbeat_interval: values.duration(name),
         "Time between heartbeats of a busy leader, in milliseconds. An idle leader sends a heartbeat every\n\
          election_timeout_min_ms / 3.";
@@ -234,18 +194,9 @@ table! {
     new("client_batches", "true") => client_batches: values.flag(name),
         "Accept requests with several writes or queries. Turn it off if a proxy or middleware checks,\n\
          limits or logs each call. Rust clients then send single requests.";
-    optional("client_routes", "false") => client_routes: values.parse(name, parse_bool),
-        "In a Service, serve /raft/v1/write, /raft/v1/session and /raft/v1/query although the program has\n\
-         not opened them. By default, this is false with the recommended defaults, and true without them.";
-    new("uniform_json", "false") => uniform_json: values.flag(name),
-        "In a Service, let StrictJson accept a byte order mark. It and the client routes accept 2.0 for an\n\
-         integer. A body that is too large or too slow gets a JSON error.";
-    new("upload_bytes_max", "0") => upload_bytes_max: values.size(name, 0),
+    new("upload_bytes_max", "67108864") => upload_bytes_max: values.size(name, 0),
         "In a Service, a request above 16 KiB waits up to 2 seconds while the decoded values of others need\n\
          this much memory. Anonymous callers have a separate budget of this size. 0 means no limit.";
-    new("feed_history", "false") => feed_history: values.flag(name),
-        "In a Service, add the cluster's history to each id of an EventStream. A reader with the id of\n\
-         another cluster then gets `behind`. The id is no longer a plain number.";
     new("notify_systemd", "true") => notify_systemd: values.flag(name),
         "In a unit with Type=notify, extend the start timeout while the node replays its log, and then\n\
          report that it is ready. Turn it off if the program notifies systemd itself.";
@@ -299,9 +250,6 @@ table! {
     new("trailing_entries", "10000") => trailing_entries: values.number(name, 0),
         "Number of entries to keep in the log after a snapshot, for followers that are slightly behind. \
          `snapshot_bytes` also limits their size.";
-    new("initial_snapshot", "false") => initial_snapshot: values.flag(name),
-        "Take a snapshot before the first command, and then compact the first log entry. No later build,\n\
-         setting or new node then changes the initial state. Use the same value on every node.";
     new("snapshot_chunk_bytes", "1048576") => snapshot_chunk_bytes: values.number(name, 0),
         "Maximum size of the snapshot data in each message, in bytes. At least 1.";
     new("snapshot_bytes_per_second", "0") => snapshot_bytes_per_second: values.number(name, 0),
@@ -329,7 +277,7 @@ table! {
     new("backup_holds_outboxes", "true") => backup_holds_outboxes: values.flag(name),
         "With shards, hold all deliveries during a backup, so that a restore keeps the events between\n\
          shards. Turn it off only if no outbox writes to a shard. Use the same value on every node.";
-    new("log_archive", "false") => log_archive: values.flag(name),
+    new("log_archive", "true") => log_archive: values.flag(name),
         "Also save the log in `backup_to`, so that `replay` can return to any moment since the oldest\n\
          backup. Nodes with several groups or shards ignore this. Use the same value on every node.";
     new("archive_interval", "50s") => archive_interval: read_long_duration(values, name),
@@ -341,19 +289,13 @@ table! {
     optional("idempotency_key_lifetime", "1h")
         => idempotency_key_lifetime: read_any_long_duration(values, name),
         "How long the cluster remembers an idempotency key, from 1s to 90d. Without this setting, 1h.";
-    optional("idempotency_keys_max", "500000") => idempotency_keys_max: values.parse(name, parse_integer),
-        "Maximum number of idempotency keys. A write with a further key gets status 429. With shards, the\n\
-         limit applies to each shard. By default, it is 500000, but see fair_key_limits.";
+    optional("idempotency_keys_max", "4000000") => idempotency_keys_max: values.parse(name, parse_integer),
+        "Maximum number of idempotency keys. A write with a further key gets status 429. The last eighth\n\
+         is kept for users with few keys. With shards, the limit applies to each shard. By default, it is\n\
+         4000000, which shards divide down to 572000 each.";
     optional("idempotency_user_keys_max", "10000")
         => idempotency_user_keys_max: values.parse(name, parse_integer),
-        "The same limit for the keys of one user of `write_once` or of a login. By default, it is 10000,\n\
-         but see fair_key_limits.";
-    new("fair_key_limits", "false") => fair_key_limits: values.flag(name),
-        "Keep the last eighth of idempotency_keys_max for users with few keys. That limit is then 4000000\n\
-         by default, which shards divide down to 572000 each, and a user has no limit by default.";
-    new("packed_keys", "false") => packed_keys: values.flag(name),
-        "Let the store pack its idempotency keys, which is faster. Releases before 0.1.6 refuse such a\n\
-         database. After a change, the first new log entry converts it.";
+        "The same limit for the keys of one user of `write_once` or of a login. By default, there is none.";
     optional("public_certs", "/etc/letsencrypt/live/api.example.com") => public_certs: values.path(name),
         "Directory with a certificate of a public CA, for browsers: fullchain.pem and privkey.pem, or files\n\
          named as in `certs`. The node presents it to callers that ask for one of its names, unless the\n\

@@ -4,6 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     error::Error,
+    io::Write,
     path::PathBuf,
     time::Duration,
 };
@@ -15,10 +16,17 @@ use raft_actor_protocol::{
     parse_integer, parse_list, parse_path, parse_size,
 };
 
-use super::{Definition, spelling::closest};
-use crate::server::{
-    exit::{EXIT_REFUSED, code_for_refusal},
-    guard::cors::parse_origin,
+use super::{
+    Definition,
+    removed::{self, judge_removed_setting},
+    spelling::closest,
+};
+use crate::{
+    LogWriter,
+    server::{
+        exit::{EXIT_REFUSED, code_for_refusal},
+        guard::cors::parse_origin,
+    },
 };
 
 const MILLISECOND: Duration = Duration::from_millis(1);
@@ -49,8 +57,8 @@ pub struct Values {
     /// The values that were not read yet.
     values: HashMap<String, Value>,
     definitions: Vec<Definition>,
-    /// Also has the framework's definitions whose names the program has taken.
-    pub(super) all: Vec<Definition>,
+    /// One for each removed setting whose value changes nothing.
+    warnings: Vec<String>,
     has_certificates: bool,
     /// Whether a flag, a variable or the file sets `drill`.
     pub(super) has_drill: bool,
@@ -72,18 +80,25 @@ pub(super) struct Origin {
 }
 
 impl Values {
-    pub(super) fn new(values: HashMap<String, Value>, all: &[Definition], kept: Vec<Definition>) -> Values {
-        let is_unknown = |name: &&String| !all.iter().any(|definition| definition.name == **name);
-        let mut problems: Vec<String> =
-            values.keys().filter(is_unknown).map(|name| unknown(name, all)).collect();
+    pub(super) fn new(mut values: HashMap<String, Value>, definitions: &[Definition]) -> Values {
+        let (mut warnings, mut problems): (Vec<String>, Vec<String>) = Default::default();
+        for name in removed::names(definitions) {
+            let Some(value) = values.remove(name).filter(|value| !is_unset(value)) else { continue };
+            match judge_removed_setting(name, &spelling(&value).unwrap_or_default()) {
+                Some(Ok(warning)) => warnings.push(warning),
+                refusal => problems.extend(refusal.and_then(Result::err)),
+            }
+        }
+        let is_unknown = |name: &&String| !definitions.iter().any(|definition| definition.name == **name);
+        problems.extend(values.keys().filter(is_unknown).map(|name| unknown(name, definitions)));
         problems.sort();
         let has_certificates: bool = values.get("certs").is_some_and(|certs| !is_unset(certs));
         let has_drill: bool = values.get("drill").is_some_and(|drill| drill.origin().is_some());
         Values {
             has_drill,
             values,
-            definitions: kept,
-            all: all.to_vec(),
+            definitions: definitions.to_vec(),
+            warnings,
             has_certificates,
             problems,
             origin: None,
@@ -99,7 +114,8 @@ impl Values {
         self.problems.push(sentence.into());
     }
 
-    /// Returns an error with all problems, if there are any.
+    /// Returns an error with all problems, if there are any. Prints a warning for each needless setting of an
+    /// earlier release.
     ///
     /// # Panics
     ///
@@ -108,6 +124,7 @@ impl Values {
         let names = self.definitions.iter().map(|definition| definition.name);
         let unread: Vec<&str> = names.filter(|name| self.values.contains_key(*name)).collect();
         assert!(unread.is_empty(), "the program defines these settings, but does not read them: {unread:?}");
+        self.warnings.iter().for_each(|warning| warn(warning));
         if self.problems.is_empty() { Ok(()) } else { Err(SettingsError { problems: self.problems }) }
     }
 
@@ -294,6 +311,12 @@ impl Values {
         }
         nodes
     }
+}
+
+/// The program has no logger yet when it reads its settings.
+pub(super) fn warn(warning: &str) {
+    let _ = LogWriter::stderr().write_all(format!("{warning}\n").as_bytes());
+    LogWriter::drain();
 }
 
 pub(super) fn is_unset(value: &Value) -> bool {

@@ -101,9 +101,8 @@ impl Torture {
         let housekeeping = if plan.has_frequent_housekeeping() { FREQUENT_HOUSEKEEPING } else { "" };
         let timeout = VOTER_TIMEOUT.as_secs();
         let flags = format!(
-            "--join --self-repair --initial-snapshot --log-archive --archive-interval 10s --voters {VOTERS} \
-             --feed-history --upload-bytes-max 64MiB --fair-key-limits --packed-keys \
-             --voter-timeout {timeout}s {housekeeping} --backup-to"
+            "--join --archive-interval 10s --voters {VOTERS} --voter-timeout {timeout}s {housekeeping} \
+             --backup-to"
         );
         self.cluster.flags = flags.split_whitespace().map(Into::into).chain([backups.into()]).collect();
         (1..=VOTERS).try_for_each(|node| self.cluster.start(node))?;

@@ -46,8 +46,7 @@ impl Site {
         let mut command = self.program();
         command.args(self.processes.node_flags(node, 3)).args(["--backup-to", &self.backups(node)]);
         command.args(["--cluster-id", &self.cluster_id.to_string()]);
-        let flags = "--join --self-repair --initial-snapshot --log-archive --archive-interval 1s \
-                     --snapshot-entries 10 --trailing-entries 2";
+        let flags = "--join --archive-interval 1s --snapshot-entries 10 --trailing-entries 2";
         command.args(flags.split_whitespace());
         self.processes.spawn(node, command).unwrap();
     }

@@ -114,7 +114,6 @@ impl Autopilot {
                 voters: view.wanted_voters() as usize,
                 repairs_disks: config.self_repair,
                 uses_spares: uses_spares(view),
-                returns_voters: config.voters_return,
                 voter_timeout: config.voter_timeout,
                 take_over,
             },

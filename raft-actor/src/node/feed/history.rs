@@ -20,14 +20,12 @@ pub(super) const UNCHECKED: u64 = u64::MAX - 1;
 #[derive(Clone)]
 pub struct FeedHistory {
     members: Arc<ExpectedPeers>,
-    /// The setting `feed_history`.
-    pub(super) is_in_streams: bool,
 }
 
 #[allow(missing_docs, reason = "the type is no part of the stable API")]
 impl FeedHistory {
     pub fn of<S: BatchStateMachine>(node: &Node<S>) -> FeedHistory {
-        FeedHistory { members: node.0.expected_peers.clone(), is_in_streams: node.0.config.feed_history }
+        FeedHistory { members: node.0.expected_peers.clone() }
     }
 
     pub(super) fn id_of(&self, number: u64) -> String {

@@ -65,18 +65,19 @@ fn write_keyed(
 ) -> BoxFuture<'_, Result<KeyedOutput<Output>, WriteError>> {
     Box::pin(async move {
         // Claims can fill a shard beyond the limits of writes, so the reserve of both lies above theirs.
-        let Attempts { any_user, quiet_user } = key.attempts(&router.config);
+        let Attempts { any_user, quiet_user } = key.attempts();
         let write = Attempts { any_user, quiet_user: quiet_user.map(KeyUse::for_claim) };
         let (claim, send_home) = (Attempts { any_user: any_user.for_claim(), ..write }, |it| {
             send_built_in(router, home, 1, it, &[])
         });
         if home != shard
-            && let refused @ (SessionOutput::Refused(_), _) = claim.send(BuiltIn::claim, send_home).await?
+            && let refused @ (SessionOutput::Refused(_), _) =
+                claim.send(BuiltIn::SecondClaim, send_home).await?
         {
             return Ok(refused);
         }
         let written =
-            write.send(BuiltIn::write, |it| send_built_in(router, shard, since, it, &command)).await?;
+            write.send(BuiltIn::SecondWrite, |it| send_built_in(router, shard, since, it, &command)).await?;
         // The claims for one full shard would fill all others. If this fails, the claim expires.
         if home != shard && matches!(written.0, SessionOutput::Refused(TooManyKeys | TooManyKeysOfUser)) {
             let _ = send_home(BuiltIn::Release(key)).await;

@@ -55,6 +55,7 @@ pub(super) fn cluster(words: &[&str]) -> Result<(BareCores, Membership, Settings
     let (members, settings) = words.split_first().ok_or("the number of nodes is missing: `cluster 3`")?;
     let base = read_members(members)?;
     let mut config = Config::default();
+    config.self_repair = false;
     let mut timeouts = TIMEOUTS.to_vec();
     let mut alone = None;
     for setting in settings {

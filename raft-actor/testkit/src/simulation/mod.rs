@@ -229,8 +229,9 @@ impl<W: Workload> Simulation<W> {
     /// Sets the configuration of the nodes. Default: random settings that depend on the seed. Their limits
     /// are often so low that the nodes reach them.
     pub fn config(mut self, config: Config) -> Simulation<W> {
+        let has_self_repair: bool = config.self_repair;
         self.config = Some(config);
-        self
+        if has_self_repair { self.with_incarnations() } else { self }
     }
 
     /// Stores the state of each node in a simulated database, which can lose its latest commits in a power
@@ -336,6 +337,8 @@ impl<W: Workload> Simulation<W> {
             return config.clone();
         }
         let mut config = Config::default();
+        // It needs disks with incarnations, which `with_self_repair` brings.
+        config.self_repair = false;
         if chance.once_in(2) {
             config.heartbeat_interval = Duration::from_millis(100);
             config.election_timeout_min = Duration::from_millis(500);

@@ -94,7 +94,7 @@ impl Process {
         let node = self.nodes.main_group().filter(|_| self.groups().is_none() || self.is_sharded());
         node.zip(self.resources.init_settings().cloned()).ok_or_else(|| {
             let message = "`raftctl init` needs a program with `Settings`, and with one Raft group or \
-                           shards; start the initial members once without `join`";
+                           shards; start the initial members once with `--join=false`";
             ApiError::new(ErrorKind::Conflict, message)
         })
     }

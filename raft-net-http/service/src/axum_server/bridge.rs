@@ -21,7 +21,7 @@ use axum::{
 };
 use raft_actor::internal::FeedHistory;
 use raft_actor_client::error::ErrorKind;
-use raft_net_http::internal::{BodyHash, LoggedIn, UniformJson, Upload};
+use raft_net_http::internal::{BodyHash, LoggedIn, Upload};
 use tokio::{runtime::Handle, sync::oneshot, task::JoinError};
 use tower_service::Service as _;
 
@@ -96,9 +96,6 @@ fn convert_request(request: &HttpRequest, payload: Payload) -> Result<Request, h
     }
     if let Some(history) = request.app_data::<FeedHistory>() {
         builder = builder.extension(history.clone());
-    }
-    if request.app_data::<UniformJson>().is_some() {
-        builder = builder.extension(UniformJson);
     }
     if matches!(payload, Payload::None) {
         return builder.body(Body::empty());

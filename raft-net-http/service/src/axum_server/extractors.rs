@@ -14,7 +14,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use raft_actor_client::requests::{IDEMPOTENCY_KEY_HEADER, JSON};
-use raft_net_http::internal::{BodyHash, JsonRules, KeyHeader, LoggedIn, UniformJson, incomplete};
+use raft_net_http::internal::{BodyHash, JsonRules, KeyHeader, LoggedIn, incomplete};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -73,21 +73,13 @@ impl<S: Send + Sync, T: Serialize + DeserializeOwned> FromRequest<S> for StrictJ
         refuse_foreign_form(&|name| request.headers().get(name).map(|it| it.as_bytes()))
             .map_err(IntoResponse::into_response)?;
         let (extensions, encoding) = (request.extensions(), request.headers().get(ENCODING).cloned());
-        let (is_uniform, hash) =
-            (extensions.get::<UniformJson>().is_some(), extensions.get::<BodyHash>().cloned());
-        let rules = JsonRules {
-            body_bytes_max: extensions.get().copied(),
-            is_uniform,
-            upload: extensions.get().cloned(),
-        };
-        let body: Bytes = match Bytes::from_request(request, state).await {
-            Ok(body) => body,
-            Err(rejection) if is_uniform => {
-                let is_too_large = rejection.status() == StatusCode::PAYLOAD_TOO_LARGE;
-                return Err(Error::from(incomplete(is_too_large, &rejection)).into_response());
-            }
-            Err(rejection) => return Err(rejection.into_response()),
-        };
+        let hash = extensions.get::<BodyHash>().cloned();
+        let rules =
+            JsonRules { body_bytes_max: extensions.get().copied(), upload: extensions.get().cloned() };
+        let body: Bytes = Bytes::from_request(request, state).await.map_err(|rejection| {
+            let is_too_large = rejection.status() == StatusCode::PAYLOAD_TOO_LARGE;
+            Error::from(incomplete(is_too_large, &rejection)).into_response()
+        })?;
         hash.inspect(|hash| hash.set(&body));
         let value = rules.read(&body, encoding.as_ref().map(|it| it.as_bytes())).await;
         value.map(StrictJson).map_err(|failure| Error::from(failure).into_response())

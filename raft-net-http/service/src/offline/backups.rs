@@ -21,9 +21,7 @@ use super::{
 };
 
 /// The version of the format of exports.
-pub(crate) const FORMAT: u32 = 2;
-/// The newest one. Filters for format 2 can depend on its floats, so a program must choose this one.
-pub(crate) const PLAIN_FLOATS_FORMAT: u32 = 3;
+pub(crate) const FORMAT: u32 = 3;
 
 /// What a backup says about itself. Exports contain the names of the fields.
 #[derive(Clone, Copy, Serialize, Deserialize)]

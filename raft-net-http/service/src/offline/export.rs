@@ -14,7 +14,7 @@ use raft_actor::{
 
 use super::{
     Result,
-    backups::{FORMAT, Head, PLAIN_FLOATS_FORMAT, Part, Source},
+    backups::{Part, Source},
     files::{Input, Output, Progress},
     is_output_redirected,
     lines::{Lines, inexact, pack, shown},
@@ -51,10 +51,9 @@ pub(super) fn run(
 }
 
 fn write(program: &mut Program, source: Source, lines: &mut Lines<'_>) -> Result<()> {
-    let Program { version, encoding, output, data, has_plain_floats, .. } = program;
-    lines.has_plain_floats = *has_plain_floats;
-    let format: u32 = if *has_plain_floats { PLAIN_FLOATS_FORMAT } else { FORMAT };
-    lines.write(&[("export", &pack(&Head { format, ..source.head }))])?;
+    let Program { version, encoding, output, data, .. } = program;
+    lines.has_plain_floats = true;
+    lines.write(&[("export", &pack(&source.head))])?;
     source.read(*version, &mut |mut part| {
         lines.shard = part.shard.map(|(shard, _)| shard);
         match data {

@@ -13,7 +13,7 @@ use raft_actor::{
 
 use super::{
     Result,
-    backups::{self, Content, Head, PLAIN_FLOATS_FORMAT, saved, with_sessions},
+    backups::{self, Content, FORMAT, Head, saved, with_sessions},
     counts::Counts,
     files::{Input, Output, Progress},
     lines::{self, Line, in_field, in_line},
@@ -130,11 +130,10 @@ impl Import {
 
     fn add_head(&mut self, line: &Line<'_>) -> Result<()> {
         let format: u32 = Line::new(line.number, line.raw("export")?)?.get("format")?;
-        if !(1..=PLAIN_FLOATS_FORMAT).contains(&format) {
-            return Err(format!(
-                "the export has format {format}, but this build reads {PLAIN_FLOATS_FORMAT}; upgrade it"
-            )
-            .into());
+        if !(1..=FORMAT).contains(&format) {
+            return Err(
+                format!("the export has format {format}, but this build reads {FORMAT}; upgrade it").into()
+            );
         }
         let head: Head = line.get("export")?;
         head.form.check(self.form)?;

@@ -37,6 +37,7 @@ pub(crate) struct Lines<'a> {
     pub(crate) omitted: BTreeMap<String, u64>,
     /// The floats to mark in the last value that was checked.
     pub(super) floats: WholeFloats,
+    /// Set in an export. The comparison of `replay` needs each float marked in its place.
     pub(super) has_plain_floats: bool,
 }
 

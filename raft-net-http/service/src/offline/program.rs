@@ -26,7 +26,6 @@ pub(crate) struct Program {
     pub(super) output: Recode,
     /// Decodes an output from text, and hashes it. The order of a set or a map does not count.
     pub(super) output_hash: fn(&[u8]) -> Option<u64>,
-    pub(crate) has_plain_floats: bool,
     pub(super) data: Data,
 }
 
@@ -87,7 +86,7 @@ impl Program {
     fn new<M: BatchStateMachine>(version: u32, data: Data) -> Program {
         let output_hash = |bytes: &[u8]| request_hash(&decode_edited::<M::Output>(bytes).ok()?).ok();
         let (encoding, output) = (M::ENCODING, recode::<M::Output>);
-        Program { version, encoding, output, output_hash, has_plain_floats: false, data }
+        Program { version, encoding, output, output_hash, data }
     }
 
     pub(super) fn form(&self) -> Form {

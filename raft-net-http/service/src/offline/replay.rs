@@ -202,7 +202,7 @@ impl Replay<'_> {
     ) -> Result<Replayer> {
         let is_whole = log.purged().index.0 == 0 && newest.is_none_or(|it| log.terms.contains(it.last));
         let full = newest.filter(|it| !it.without_state);
-        // With `initial_snapshot`, a store lacks only the first entry, which has nothing but the members.
+        // A young store lacks only the first entry, which has nothing but the members.
         let is_young = self.form == Form::Store
             && log.purged().index.0 == 1
             && newest.is_none_or(|it| log.terms.contains(it.last));

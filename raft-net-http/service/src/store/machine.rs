@@ -41,7 +41,6 @@ pub struct StoreMachine<S> {
     unflushed_batches: u32,
     /// The free space that the next new database waits for, because the last one did not fit.
     needed_bytes: u64,
-    key_records: KeyRecords,
     store: PhantomData<fn() -> S>,
     _lock: Lock,
 }
@@ -112,17 +111,8 @@ impl<S: Store> StoreMachine<S> {
         let (lock, (latest, scrub)) = opened.map_err(|error| directory.storage_error("open", error))?;
         let monitor = Monitor::new(directory.clone(), latest.database.clone(), scrub);
         let (unflushed_batches, needed_bytes, store) = (0, 0, PhantomData);
-        let key_records = if place.packed_keys { KeyRecords::Packed } else { KeyRecords::Single };
-        let mut machine = StoreMachine {
-            latest,
-            directory,
-            monitor,
-            unflushed_batches,
-            needed_bytes,
-            key_records,
-            store,
-            _lock: lock,
-        };
+        let mut machine =
+            StoreMachine { latest, directory, monitor, unflushed_batches, needed_bytes, store, _lock: lock };
         match machine.store_capacities() {
             Err(error) if error.downcast_ref::<StoreError>().is_none_or(|it| !it.is_damage()) => {
                 Err(machine.directory.storage_error("open", error))
@@ -331,7 +321,7 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
     }
 
     fn key_records(&self) -> KeyRecords {
-        self.key_records
+        KeyRecords::Packed
     }
 
     fn database_monitor(&self) -> Option<SharedMonitor> {

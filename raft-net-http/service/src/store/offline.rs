@@ -199,7 +199,7 @@ impl Stored for Tables {
 
 fn scratch(folder: &Path) -> Place {
     let (disk, data): (_, PathBuf) = (Arc::new(ScratchDisk::new(folder)), folder.join("(temporary)"));
-    Place { disk, is_exposed: false, data, node: NodeId(1), self_repair: false, packed_keys: true }
+    Place { disk, is_exposed: false, data, node: NodeId(1), self_repair: false }
 }
 
 fn copy(from: &Path, disk: &dyn Disk, to: &Path) -> io::Result<()> {

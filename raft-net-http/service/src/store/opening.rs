@@ -20,8 +20,11 @@ use raft_actor::{
 use raft_net_http::Settings;
 use raft_storage_file::{
     disk::{self, Disk, RealDisk},
-    inspect::{LogContent, inspect},
-    layout::{Layout, is_foreign},
+    internal::{
+        Layout,
+        inspect::{LogContent, inspect},
+        is_foreign,
+    },
 };
 
 use super::{
@@ -46,7 +49,6 @@ pub(super) struct Place {
     pub(super) data: PathBuf,
     pub(super) node: NodeId,
     pub(super) self_repair: bool,
-    pub(super) packed_keys: bool,
 }
 
 impl Place {
@@ -59,8 +61,7 @@ impl Place {
             storage::open_log(settings, &Default::default()).map_err(into_send_sync)?;
         }
         let (data, self_repair) = (settings.data.clone(), settings.raft.self_repair);
-        let (node, packed_keys) = (settings.node_id, settings.raft.packed_keys);
-        Ok(Place { disk: Arc::new(RealDisk), is_exposed: true, data, node, self_repair, packed_keys })
+        Ok(Place { disk: Arc::new(RealDisk), is_exposed: true, data, node: settings.node_id, self_repair })
     }
 
     pub(super) fn directory(&self, cache_bytes: usize, build: u64) -> Directory {

@@ -28,9 +28,7 @@ pub fn simulation<W: Workload<Machine: StoredMachine>>(workload: W) -> Simulatio
 
 impl Place {
     pub(super) fn simulated(disk: Arc<SimulatedDisk>, node: NodeId, self_repair: bool) -> Place {
-        // One cluster has both formats.
-        let packed_keys: bool = node.0 % 2 == 1;
-        Place { disk, is_exposed: false, data: "/node".into(), node, self_repair, packed_keys }
+        Place { disk, is_exposed: false, data: "/node".into(), node, self_repair }
     }
 }
 

@@ -21,7 +21,7 @@ use raft_net_http::{
 };
 use raft_storage_file::{
     disk::{Disk, Lock, RealDisk},
-    layout::Layout,
+    internal::Layout,
 };
 
 use super::{TIMEOUT, ports};
@@ -129,7 +129,8 @@ impl<H: Send + 'static> TestNode<H> {
         let flags = flags.map(|(name, value)| (name.to_owned(), value)).into();
         let read = Sources { flags, ..Sources::default() }.read(DEFINITIONS).and_then(|mut values| {
             let settings = Settings::read(&mut values);
-            values.finish().map(|()| settings)
+            // The test asks for a new cluster. As a flag, this would raise the notice `join_is_off`.
+            values.finish().map(|()| Settings { join: false, ..settings })
         });
         read.unwrap_or_else(|error| panic!("the settings of node {} are invalid: {error}", self.id))
     }

@@ -45,10 +45,6 @@ impl BodyBytesMax {
     pub(crate) const DEFAULT: BodyBytesMax = BodyBytesMax(2 << 20);
 }
 
-/// Application data for the setting `uniform_json`. This type is public only for `raft-service`.
-#[derive(Clone, Copy, Debug)]
-pub struct UniformJson;
-
 /// The limits of a guard. A limit that is `None` follows [`BodyBytesMax`].
 #[derive(Clone, Default)]
 pub(super) struct Limits {
@@ -168,12 +164,8 @@ impl Body {
                 ),
             ),
         };
-        let is_uniform = answer.request().app_data::<UniformJson>().is_some();
-        let refusal = match is_uniform || answer.request().path().starts_with("/raft/v1/") {
-            // Without `done`, the clients of these routes assume that a write may have been applied.
-            true => HttpResponse::build(status).json(ApiError::new(kind, reason.trim_end()).body()),
-            false => HttpResponse::build(status).content_type("text/plain; charset=utf-8").body(reason),
-        };
+        // Without `done`, a client assumes that a write may have been applied.
+        let refusal = HttpResponse::build(status).json(ApiError::new(kind, reason.trim_end()).body());
         answer.into_response(refusal.map_body(|_, answer| EitherBody::right(close_after(answer, body))))
     }
 

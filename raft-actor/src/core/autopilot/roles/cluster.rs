@@ -29,8 +29,6 @@ pub(crate) struct Wanted {
     pub(crate) voters: usize,
     pub(crate) repairs_disks: bool,
     pub(crate) uses_spares: bool,
-    /// Whether the loans of a dead node last.
-    pub(crate) returns_voters: bool,
     pub(crate) voter_timeout: Duration,
     pub(crate) take_over: Option<TakeOver>,
 }

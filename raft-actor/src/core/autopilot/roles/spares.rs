@@ -4,7 +4,7 @@
 //!
 //! * If a voter has made no progress for `voter_timeout`, one joint change promotes a spare
 //!   and demotes that voter. So the number of voters never falls, and a dead voter never raises the quorum.
-//!   If the machine recovers, it returns as a spare, or gets its vote back with `voters_return`.
+//!   If the machine recovers, it gets its vote back.
 //! * If a voter stops cleanly, a spare [stands in](super::stand_ins) for it at once.
 //! * If there are too few voters, and all of them work, one joint change promotes spares. It never ends at
 //!   an even number below the wanted one, because that voter would raise the quorum for nothing.
@@ -57,10 +57,7 @@ impl Cluster<'_> {
             return Some(Err(Wait::Recovery(old)));
         }
         let text = format!("replaces node {old} with node {best}, because {}", self.describe_silence(old));
-        if self.wanted.returns_voters {
-            return self.pass_vote(old, best, text);
-        }
-        self.step(MembershipChange::new().promote(best).demote(old), None, text)
+        self.pass_vote(old, best, text)
     }
 
     pub(super) fn add_voters(&self) -> Next {

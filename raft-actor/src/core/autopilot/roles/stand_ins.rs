@@ -1,14 +1,14 @@
 //! Lends the vote of a node that stops cleanly to a [spare](super::spares), its *stand-in*.
 //!
 //! Nobody knows whether the node will return. If it does not, the cluster has lost no fault tolerance. If it
-//! does within `voter_timeout`, it gets its vote back, so a rolling restart keeps the voters in their zones.
+//! does, it gets its vote back, so a rolling restart keeps the voters in their zones.
 //!
-//! With `voters_return`, a dead voter is a lender too, and no loan expires. The plan marks such a lender as
-//! *overdue*, so that the status shows a complete cluster without it.
+//! A dead voter is a lender too. The plan marks it as *overdue*, so that the status shows a complete cluster
+//! without it.
 
 use std::collections::BTreeMap;
 
-use super::{Cluster, Next, Wait, Wanted, cluster::record, first_step};
+use super::{Cluster, Next, Wait, cluster::record, first_step};
 use crate::{
     membership::{MembershipChange, plan::Plan},
     types::NodeId,
@@ -58,13 +58,13 @@ impl Cluster<'_> {
         self.step(MembershipChange::new().promote(new).demote(old), Some(plan), text)
     }
 
-    /// Ends the loans of dead lenders, or marks them as overdue. Ends all loans once spares are off.
+    /// Marks dead lenders as overdue. Ends all loans once spares are off.
     pub(super) fn expire_loans(&self, plan: &mut Plan) {
         let Plan { stand_ins, lent_data, overdue, .. } = plan;
         overdue.extend(self.members.nodes().filter(|node| self.member(*node).is_dead));
-        let Wanted { uses_spares, returns_voters, .. } = self.wanted;
-        for loans in [&mut *stand_ins, &mut *lent_data] {
-            loans.retain(|lender, _| uses_spares && (returns_voters || !overdue.contains(lender)));
+        if !self.wanted.uses_spares {
+            stand_ins.clear();
+            lent_data.clear();
         }
         overdue.retain(|node| stand_ins.contains_key(node) || lent_data.contains_key(node));
     }

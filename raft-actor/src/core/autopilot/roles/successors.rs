@@ -86,7 +86,7 @@ impl Cluster<'_> {
     fn succeed(&self, old: NodeId, new: NodeId) -> Next {
         let (mut plan, member) = (self.members.plan().clone(), self.member(old));
         let lends: bool = match member.is_dead {
-            true => self.wanted.returns_voters && !self.is_unfit(old),
+            true => !self.is_unfit(old),
             false => member.stuck_in.is_none(),
         };
         if !lends {

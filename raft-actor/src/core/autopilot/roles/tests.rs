@@ -67,7 +67,6 @@ struct Model {
     members: Membership,
     data_nodes: BTreeSet<NodeId>,
     wanted: usize,
-    returns_voters: bool,
     take_over: Option<TakeOver>,
 }
 
@@ -76,7 +75,7 @@ impl Model {
         let members = Membership::new((1..=voters).map(|id| (NodeId(id), String::new()))).unwrap();
         let members = (voters + 1..=nodes).fold(members, |it, id| it.with_learner(NodeId(id), String::new()));
         let data_nodes = (1..=data_nodes).map(NodeId).collect();
-        Model { members, data_nodes, wanted: 3, returns_voters: false, take_over: None }
+        Model { members, data_nodes, wanted: 3, take_over: None }
     }
 
     fn key(&self) -> String {
@@ -97,7 +96,6 @@ impl Model {
                 voters: self.wanted,
                 repairs_disks: true,
                 uses_spares: self.take_over.is_none(),
-                returns_voters: self.returns_voters,
                 voter_timeout: Duration::ZERO,
                 take_over: self.take_over.clone(),
             },
@@ -174,9 +172,6 @@ fn no_step_lowers_the_number_of_working_voters_and_every_sequence_ends() {
         (Model { wanted: 5, ..Model::new(3, 5, 0) }, 2, 2),
         (Model::new(3, 4, 3), 2, 2),
         (Model::new(3, 5, 3), 1, 3),
-        (Model { returns_voters: true, ..Model::new(3, 5, 0) }, 2, 2),
-        (Model { returns_voters: true, ..Model::new(3, 4, 3) }, 2, 2),
-        (Model { returns_voters: true, ..Model::new(3, 5, 3) }, 1, 3),
     ] {
         let faults = combinations(model.members.nodes().count() as u64, &FAULTS, count);
         for state in model.search(&faults, rounds) {
@@ -198,9 +193,9 @@ fn after_any_stops_within_the_timeout_votes_and_data_return() {
 }
 
 #[test]
-fn with_voters_return_votes_and_data_return_after_any_outages() {
+fn votes_and_data_return_after_any_outages() {
     for (nodes, data_nodes, rounds) in [(4, 3, 9), (5, 3, 3), (6, 0, 2)] {
-        let model = Model { returns_voters: true, ..Model::new(3, nodes, data_nodes) };
+        let model = Model::new(3, nodes, data_nodes);
         for state in model.search(&combinations(nodes, &[Stops, Missed, Dead], 2), rounds) {
             assert_eq!(state.clone().settle(Faults::new(), |_, _| {}).key(), model.key(), "{}", state.key());
         }
@@ -209,7 +204,7 @@ fn with_voters_return_votes_and_data_return_after_any_outages() {
 
 #[test]
 fn nobody_waits_for_a_dead_lender() {
-    let (model, dead) = (Model { returns_voters: true, ..Model::new(3, 5, 3) }, (NodeId(3), Dead));
+    let (model, dead) = (Model::new(3, 5, 3), (NodeId(3), Dead));
     let replaced = model.settle([dead].into(), |_, _| {});
     // A restart of another node in the meantime leaves no trace.
     let end = replaced.clone().settle([dead, (NodeId(1), Missed)].into(), |_, _| {});

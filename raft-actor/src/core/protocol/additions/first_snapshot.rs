@@ -1,4 +1,4 @@
-//! The initial state as a stored fact, with `initial_snapshot`.
+//! The initial state as a stored fact.
 //!
 //! A replica that applies the log from its first entry begins with the initial state of its own build, so
 //! another build can give acknowledged commands other results. So a node takes a snapshot when it reaches the
@@ -18,7 +18,9 @@ pub(crate) type ApplicationPart = fn(&[u8]) -> Option<&[u8]>;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) enum FirstSnapshot {
+    /// A bare core has no state.
     #[default]
+    Off,
     Unneeded,
     AwaitsCommand(ApplicationPart),
     /// The first command waits for the snapshot, at most until this time.
@@ -28,7 +30,7 @@ pub(super) enum FirstSnapshot {
 impl Protocol {
     /// Call this once the core knows what the state contains.
     pub(crate) fn with_first_snapshot(mut self, part: ApplicationPart) -> Protocol {
-        self.first_snapshot = match self.config.initial_snapshot && self.snapshots.enabled {
+        self.first_snapshot = match self.snapshots.enabled {
             false => FirstSnapshot::Unneeded,
             // A database has applied its commands in an earlier run.
             true if self.dispatched_index.0 > 0 && !self.log.has_only_elections() => {
@@ -80,7 +82,8 @@ impl Protocol {
 
     /// Returns the entry that must leave the log once a snapshot covers it, or 0.
     pub(super) fn obsolete_first_entry(&self) -> LogIndex {
-        let is_whole: bool = self.config.initial_snapshot && self.log.purged().index.0 == 0;
+        let is_whole: bool =
+            !matches!(self.first_snapshot, FirstSnapshot::Off) && self.log.purged().index.0 == 0;
         LogIndex(u64::from(is_whole && !self.log.has_only_elections()))
     }
 }

@@ -230,14 +230,12 @@ fn config(drawn: &BTreeSet<Ingredient>, nodes: u64, chance: &mut Chance) -> Conf
     config.trailing_entries = *chance.pick(&[0, 5, 50]);
     config.log_cache_bytes_max = *chance.pick(&[0, 2000, 1 << 20]);
     config.promotion_lag_max = *chance.pick(&[10, 1000]);
-    config.initial_snapshot = config.promotion_lag_max == 1000;
     config.digest_interval = Duration::from_secs(3);
     config.self_repair = drawn.contains(&Ingredient::SelfRepair);
     config.skip_panics = Some(!drawn.contains(&Ingredient::BareNodes));
     config.lease_reads = drawn.contains(&Ingredient::LeaseReads);
     if drawn.contains(&Ingredient::Spares) {
         (config.voters, config.voter_timeout) = (nodes, chance.millis(2000, 10_000));
-        config.voters_return = config.voter_timeout.as_millis().is_multiple_of(2);
     }
     if drawn.contains(&Ingredient::Turns) {
         config.large_state_bytes = 1;

@@ -1,11 +1,10 @@
-//! A node of a map with the recommended defaults. The variable `MAP_FORM` selects the form of its state.
+//! A node of a map with the default settings. The variable `MAP_FORM` selects the form of its state.
 
 /// Starts the node of a builder. Its cluster needs no `raftctl init`, and serves the Rust client.
 macro_rules! start {
-    ($builder:expr) => {{
-        let builder = $builder.defaults(raft_service::Defaults::V2).default_setting("join", "false");
-        builder.default_setting("client_routes", "true").start_or_exit().await
-    }};
+    ($builder:expr) => {
+        $builder.default_setting("join", "false").start_or_exit().await.with_client_routes()
+    };
 }
 
 #[macro_use]
