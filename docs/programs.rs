@@ -1,7 +1,6 @@
 //! The programs of the book in one executable, so that the tests compile and link their shared code once.
 //!
 //! The name of a link to this executable selects the program. Under any other name, it lists the programs.
-//! Those in `examples/composed` were written for release 0.1.1, and must keep working unchanged.
 
 #![allow(clippy::duplicate_mod, reason = "some programs share a file")]
 
@@ -26,6 +25,7 @@ programs! {
     counter: "examples/counter.rs",
     bank: "examples/bank.rs",
     bank_axum: "examples/bank_axum.rs",
+    bank_clients: "examples/bank_clients.rs",
     bank_parts: "examples/bank_parts.rs",
     bank_public: "examples/bank_public.rs",
     composed_counter: "examples/composed/counter.rs",

@@ -24,8 +24,8 @@ use crate::{
 };
 
 /// The harness runs no `raftctl init`, so the nodes create their cluster themselves.
-static BANK: LazyLock<[&str; 4]> =
-    LazyLock::new(|| ["env", "RAFT_JOIN=false", "RAFT_CLIENT_ROUTES=true", program("bank")]);
+static BANK: LazyLock<[&str; 3]> =
+    LazyLock::new(|| ["env", "RAFT_JOIN=false", program("bank-clients")]);
 
 async fn use_client(addresses: &[String]) -> Result<(u64, u64), Box<dyn Error>> {
     // ANCHOR: client

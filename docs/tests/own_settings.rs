@@ -2,7 +2,7 @@
 
 use std::{fs, net::TcpStream, path::Path, process::Command, time::Duration};
 
-use raft_harness::{http::send, process::Process, wait_for};
+use raft_harness::{any_program::raftctl, http::send, process::Process, wait_for};
 
 use crate::programs::program;
 
@@ -62,7 +62,7 @@ fn the_public_api_of_the_guide_checks_its_own_callers() {
     let mut command = node("bank-public", directory.path(), &address);
     let bank =
         Process::spawn(command.arg("--config=node.toml").env("RAFT_SITE", "https://a.example")).unwrap();
-    await_server(&address);
+    wait_for(TIMEOUT, "the cluster", || raftctl(&address, &["init"]).ok());
     let browse = |request: &str, key: &str| {
         let page = "host: api.example.com\r\norigin: https://a.example\r\nidempotency-key: 1\r\n\
                     access-control-request-method: POST\r\n";
@@ -107,8 +107,7 @@ fn a_sharded_program_reads_its_setting_from_each_source_by_the_same_rules() {
         ("delay_ms", "3s", &["--delay-ms=1m"], 0, "60s"),
         ("delay_ms", "soon", &[], 1, "delay_ms: "),
         ("delay_ms", "", &["--check-config", "--priorities=1=2"], 1, "priorities"),
-        // This name is newer than a release, so a program may have it.
-        ("idle_timeout_ms", "", &["--idle-timeout-ms=4s"], 0, "4s"),
+        ("idle_timeout_ms", "", &[], 101, "the framework uses the name `idle_timeout_ms`"),
         ("address", "", &[], 101, "the framework uses the name `address`"),
         ("version", "", &[], 101, "the framework uses the name `version`"),
     ] {

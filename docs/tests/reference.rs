@@ -26,8 +26,7 @@ const SETTINGS: [(&str, &str); 12] = [
     ("the process", "http_workers body_bytes_max trace"),
     (
         "self-repair",
-        "self_repair voters voter_timeout voters_return promotion_lag_max scrub_bytes_per_second \
-         digest_interval_ms",
+        "self_repair voters voter_timeout promotion_lag_max scrub_bytes_per_second digest_interval_ms",
     ),
     (
         "timing",
@@ -37,14 +36,10 @@ const SETTINGS: [(&str, &str); 12] = [
     ("starts and stops", "notify_systemd drain_period_ms shutdown_timeout_ms"),
     (
         "clients",
-        "client_routes client_batches forward_writes idle_timeout_ms uniform_json upload_bytes_max \
-         feed_history pending_writes_max pending_write_bytes_max pending_reads_max",
+        "client_batches forward_writes idle_timeout_ms upload_bytes_max pending_writes_max \
+         pending_write_bytes_max pending_reads_max",
     ),
-    (
-        "idempotency keys",
-        "idempotency_key_lifetime idempotency_keys_max idempotency_user_keys_max fair_key_limits \
-         packed_keys",
-    ),
+    ("idempotency keys", "idempotency_key_lifetime idempotency_keys_max idempotency_user_keys_max"),
     ("the state machine", "command_bytes_max version_max apply_inline skip_panics"),
     (
         "replication",
@@ -52,8 +47,8 @@ const SETTINGS: [(&str, &str); 12] = [
     ),
     (
         "snapshots",
-        "snapshot_entries snapshot_bytes trailing_entries initial_snapshot snapshot_chunk_bytes \
-         snapshot_bytes_per_second large_state_bytes interrupt_leader_tasks",
+        "snapshot_entries snapshot_bytes trailing_entries snapshot_chunk_bytes snapshot_bytes_per_second \
+         large_state_bytes interrupt_leader_tasks",
     ),
     (
         "backups",

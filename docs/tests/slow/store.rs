@@ -81,6 +81,7 @@ mod as_root {
             ("node_id", &*id),
             ("address", &addresses[node - 1]),
             ("members", &members),
+            ("join", "false"),
             ("trailing_entries", "0"),
             ("request_timeout_ms", "15000"),
             ("data", data.to_str().unwrap()),
