@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 /// A response of etcd's API. Other JSON, such as that of a proxy, must not count as a success.
 #[derive(Deserialize)]
 #[serde(try_from = "Value")]
-pub(crate) struct EtcdResponse(pub(crate) Value);
+struct EtcdResponse(Value);
 
 impl TryFrom<Value> for EtcdResponse {
     type Error = &'static str;

@@ -29,7 +29,7 @@ use raftctl::{
 
 use crate::{
     client::{self, Get},
-    compat, logs,
+    logs,
     settings::{Settings, definitions},
     sharded,
 };
@@ -58,9 +58,6 @@ pub fn run(
             return if refused { ExitCode::from(EXIT_REFUSED) } else { ExitCode::SUCCESS };
         }
     };
-    if let Some(code) = compat::commands::run(&matches) {
-        return code;
-    }
     match matches.subcommand() {
         Some(("serve", flags)) => run_serve(flags, serve),
         Some(("cluster", flags)) => run_cluster(flags, &["serve"]),
@@ -80,15 +77,11 @@ pub fn run(
 }
 
 fn with_settings(command: Command) -> Command {
-    compat::commands::with_setting_aliases(command_with_settings(command, &definitions()))
+    command_with_settings(command, &definitions())
 }
 
-/// All commands, including hidden aliases.
+/// All commands.
 pub fn command_line() -> Command {
-    compat::commands::with_aliases(current_commands())
-}
-
-fn current_commands() -> Command {
     Command::new("example-app")
         .about("A replicated key-value store with etcd's v3 JSON API")
         .version(env!("CARGO_PKG_VERSION"))
@@ -143,7 +136,7 @@ fn current_commands() -> Command {
         )
 }
 
-pub(crate) fn switch(name: &'static str, help: &'static str) -> Arg {
+fn switch(name: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
 }
 
@@ -162,8 +155,8 @@ fn sharding(flags: &ArgMatches) -> [u32; 2] {
     ["groups", "shards"].map(|name| flags.get_one(name).copied().unwrap_or_default())
 }
 
-pub(crate) fn with_nodes(command: Command) -> Command {
-    let command = command
+fn with_nodes(command: Command) -> Command {
+    command
         .arg(
             Arg::new("node")
                 .long("node")
@@ -179,15 +172,11 @@ pub(crate) fn with_nodes(command: Command) -> Command {
                 .value_parser(OsStringValueParser::new().map(PathBuf::from))
                 .help("Directory with your certificate, such as certs/client, if the nodes use TLS"),
         )
-        .arg(switch("json", "Print JSON"));
-    compat::commands::with_client_aliases(command)
+        .arg(switch("json", "Print JSON"))
 }
 
-/// Returns the sources of the settings, and warns about deprecated names.
 fn sources(flags: &ArgMatches) -> Sources {
-    let sources = Sources::from_matches(flags, &[definitions(), compat::settings::definitions()].concat());
-    compat::settings::warn(&sources);
-    sources
+    Sources::from_matches(flags, &definitions())
 }
 
 fn load(flags: &ArgMatches) -> Result<Settings, settings::SettingsError> {
@@ -223,7 +212,7 @@ fn print_config(flags: &ArgMatches) -> ExitCode {
     if flags.get_flag("reference") {
         return say(settings::reference(&definitions()));
     }
-    match compat::settings::describe(&sources(flags), &definitions()) {
+    match sources(flags).describe(&definitions()) {
         Ok(text) => say(text),
         Err(error) => refuse(error),
     }
@@ -234,7 +223,7 @@ fn run_cluster(flags: &ArgMatches, arguments: &[&str]) -> ExitCode {
     let run = std::env::current_exe().map_err(|error| Failure::Refused(error.to_string()));
     let run = run.and_then(|program| {
         let command = [program.into()].into_iter().chain(arguments.iter().map(OsString::from));
-        dev::run(&compat::commands::apply_base_port(Plan::new(flags, command.collect()), flags))
+        dev::run(&Plan::new(flags, command.collect()))
     });
     run.map_or_else(refuse, |()| ExitCode::SUCCESS)
 }
@@ -247,9 +236,8 @@ fn run_client(command: &str, flags: &ArgMatches) -> ExitCode {
 }
 
 /// Prints the output or the error of a command. With `--json`, the error is JSON, too.
-pub(crate) fn finish(flags: &ArgMatches, output: Result<String, Box<dyn Error>>) -> ExitCode {
-    let flags: &ArgMatches = flags.subcommand().map_or(flags, |(_, flags)| flags);
-    let as_json: bool = matches!(flags.try_get_one("json"), Ok(Some(true)));
+fn finish(flags: &ArgMatches, output: Result<String, Box<dyn Error>>) -> ExitCode {
+    let as_json: bool = flags.get_flag("json");
     let failure: Failure = match output.map(|text| print(&text)) {
         Ok(Ok(())) => return ExitCode::SUCCESS,
         Ok(Err(error)) => Failure::Output(error),
@@ -263,7 +251,7 @@ pub(crate) fn finish(flags: &ArgMatches, output: Result<String, Box<dyn Error>>)
 }
 
 /// Returns the addresses in `--node`, or the default if the option is blank.
-pub(crate) fn nodes(flags: &ArgMatches) -> Vec<String> {
+fn nodes(flags: &ArgMatches) -> Vec<String> {
     // clap has already split the text at commas, also inside quotes and brackets.
     let parts: Vec<&str> =
         flags.get_many::<String>("node").into_iter().flatten().map(String::as_str).collect();
@@ -271,12 +259,12 @@ pub(crate) fn nodes(flags: &ArgMatches) -> Vec<String> {
     if nodes.is_empty() { parse_list(DEFAULT_NODES) } else { nodes }
 }
 
-/// Returns a client for `nodes`, with the certificate and the timeout from the flags.
-pub(crate) fn client_for(nodes: Vec<String>, flags: &ArgMatches) -> Result<HttpClient, Box<dyn Error>> {
+/// Returns a client for `nodes`, with the certificate from the flags.
+fn client_for(nodes: Vec<String>, flags: &ArgMatches) -> Result<HttpClient, Box<dyn Error>> {
     for node in &nodes {
         Address::parse_endpoint(node).map_err(|error| format!("--node: {error}"))?;
     }
-    let client = HttpClient::new(nodes, compat::commands::timeout(flags).unwrap_or(TIMEOUT));
+    let client = HttpClient::new(nodes, TIMEOUT);
     match flags.get_one::<PathBuf>("certs").filter(|folder| !folder.to_str().is_some_and(is_blank)) {
         Some(folder) => {
             Ok(client.with_certificates(&parse_path(folder).map_err(|error| format!("--certs: {error}"))?)?)
@@ -285,7 +273,7 @@ pub(crate) fn client_for(nodes: Vec<String>, flags: &ArgMatches) -> Result<HttpC
     }
 }
 
-pub(crate) fn refuse(error: impl Display) -> ExitCode {
+fn refuse(error: impl Display) -> ExitCode {
     logs::print_error(error);
     ExitCode::from(EXIT_REFUSED)
 }

@@ -3,7 +3,6 @@
 pub mod api;
 pub mod client;
 pub mod commands;
-mod compat;
 pub mod logs;
 pub mod settings;
 pub mod sharded;

@@ -6,13 +6,8 @@ use std::path::PathBuf;
 use raft_actor::{TokioRuntime, backup::BackupReader, storage::StorageError};
 use raft_actor_client::normalize_log_filter;
 use raft_net_http::settings::{self, DEFINITIONS, Definition, SettingsError, Sources, Values};
-use raft_storage_file::{
-    FileLog, Identity, Options,
-    repair::{SelfRepair, self_repair},
-};
+use raft_storage_file::{FileLog, Identity, Options, internal::repair::SelfRepair};
 use tracing_subscriber::{EnvFilter, filter::LevelFilter};
-
-use crate::compat;
 
 /// The directories inside the data directory of a node.
 pub(crate) const LOG_DIRECTORY: &str = "raft";
@@ -70,7 +65,7 @@ pub fn definitions() -> Vec<Definition> {
 impl Settings {
     /// Reads and checks all settings.
     pub fn read(sources: &Sources) -> Result<Settings, SettingsError> {
-        let mut values = compat::settings::read(sources, &definitions())?;
+        let mut values = sources.read(&definitions())?;
         let settings = Settings {
             node: settings::Settings::read(&mut values),
             quota_backend_bytes: values.number("quota_backend_bytes", 1),
@@ -121,11 +116,6 @@ impl Settings {
         let repair = SelfRepair::new(&self.node.data, self.identity());
         let repair = if is_sharded { repair.with_shards() } else { repair };
         repair.run(&self.node.survey(TokioRuntime::current())).await
-    }
-
-    /// Repairs damaged files without asking a leader. Prefer [`Settings::repair_files`].
-    pub fn self_repair(&self) -> Option<String> {
-        self.node.raft.self_repair.then(|| self_repair(&self.node.data, self.identity()))?
     }
 
     /// Opens the log, with files of `segment_bytes`.

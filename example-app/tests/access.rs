@@ -42,12 +42,12 @@ fn needed(route: &str) -> Role {
         ("GET", path) if path.starts_with("/raft/") || ["/metrics", "/health"].contains(&path) => {
             Role::Viewer
         }
-        ("POST", path) if controls.contains(&path) || path.starts_with("/raft/admin/") => Role::Operator,
+        ("POST", path) if controls.contains(&path) => Role::Operator,
         _ => Role::Client,
     }
 }
 
-/// Returns all routes in the tables of the reference pages, such as `GET /livez`, and the hidden aliases.
+/// Returns all routes in the tables of the reference pages, such as `GET /livez`.
 fn routes() -> BTreeSet<String> {
     let page = concat!(
         include_str!("../../docs/src/reference/http-api.md"),
@@ -61,7 +61,7 @@ fn routes() -> BTreeSet<String> {
         Some(("GET" | "POST", _)) => Some(code.to_owned()),
         _ => None,
     });
-    routes.chain(super::first_release::ROUTES.map(str::to_owned)).collect()
+    routes.collect()
 }
 
 /// Sends a request to each route, and returns the statuses.

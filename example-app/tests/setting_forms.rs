@@ -33,8 +33,7 @@ fn a_cluster_restarts_with_other_spellings_of_its_settings() {
         cluster.restart();
         cluster.wait_for_leader(Duration::from_secs(20));
         let nodes = format!("http://{}/ {};", cluster.address(1), cluster.address(2));
-        let put =
-            run(Command::new(PROGRAM).args(["put", "k", "v", "--certs=", "--timeout=1m", "--node", &nodes]));
+        let put = run(Command::new(PROGRAM).args(["put", "k", "v", "--certs=", "--node", &nodes]));
         assert_eq!(put, (Some(0), String::new()));
         let (_, list) = cluster.post(2, "/v3/cluster/member/list", &json!({}));
         assert_eq!(list["members"][1]["peerURLs"][0], format!("http://127.0.0.1:{two}"), "{list}");
@@ -48,7 +47,6 @@ fn every_member_route_reads_addresses_alike() {
         [
             ("/v3/cluster/member/add", json!({ "ID": id, "peerURLs": [address], "isLearner": true })),
             ("/raft/v1/members", json!({ "learners": { id.to_string(): address } })),
-            ("/raft/admin/learner", json!({ "node": id, "address": address })),
         ]
     };
     for wrong in ["0.0.0.0:1", "127.0.0.1:0", "https://127.0.0.1:1", "http://127.0.0.1:1/raft"] {
@@ -56,7 +54,7 @@ fn every_member_route_reads_addresses_alike() {
             assert_eq!(cluster.post(1, path, &body).0, 400, "{path} {body}");
         }
     }
-    for route in 0..3 {
+    for route in 0..2 {
         let port = crate::ports::reserve().port();
         let (path, body) = &routes(route as u64 + 2, &format!(" HTTP://LocalHost:{port}/"))[route];
         crate::harness::wait_until(Duration::from_secs(20), path, || cluster.post(1, path, body).0 == 200);

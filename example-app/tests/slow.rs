@@ -10,7 +10,6 @@ mod cluster_command;
 mod compaction;
 #[cfg(target_os = "linux")]
 mod environment;
-mod first_release;
 mod health;
 mod init;
 mod lost_disk;

@@ -9,7 +9,7 @@ mod webhook;
 
 use std::process::ExitCode;
 
-use raft_service::{Defaults, store, tokio};
+use raft_service::{store, tokio};
 
 use crate::{machine::Rooms, webhook::Webhook};
 
@@ -21,7 +21,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 async fn main() -> ExitCode {
     // ANCHOR: main
     let own = [login::SETTINGS, Webhook::SETTINGS].concat();
-    let builder = store::builder::<Rooms>().defaults(Defaults::V2).default_setting("http_workers", "auto");
+    let builder = store::builder::<Rooms>().default_setting("http_workers", "auto");
     let (builder, (login, webhook)) = builder.read_settings(&own, |it| (login::read(it), Webhook::read(it)));
     let raft = builder.start_or_exit().await;
     raft.deliver_outbox_concurrently("webhook", Webhook::CONCURRENCY, move |event| {

@@ -14,7 +14,7 @@ use composed::{
 };
 use raft_actor::{NodeId, TokioRuntime, transport::Inbox};
 use raft_service::{
-    Defaults, IdempotencyKey, Service, Settings, cannot_start,
+    IdempotencyKey, Service, Settings, cannot_start,
     web::{self, Data, Json, Path},
 };
 
@@ -30,7 +30,7 @@ async fn main() -> ExitCode {
 
 async fn serve() -> Result<ExitCode, Box<dyn Error>> {
     // ANCHOR: start
-    let (builder, settings) = Service::builder(Counters::default()).defaults(Defaults::V2).load_settings();
+    let (builder, settings) = Service::builder(Counters::default()).load_settings();
     let (owner, workers) = ((settings.cluster_id, settings.node_id), Arc::new(TokioRuntime::current()));
     let open = |name| Engine::open(&settings.data.join(name), owner, workers.clone());
     let raft = builder

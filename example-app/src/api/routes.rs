@@ -6,7 +6,6 @@ use raft_actor_admin::metrics::AppMetrics;
 use raft_net_http::guard::for_viewers;
 
 use super::{Api, Keys, error::ApiError, keys, leases, maintenance, members, session, status, watch};
-use crate::compat;
 
 /// The path prefixes of the routes that etcd has, too. etcd 3.5 has only the first two, and old clients use
 /// the last one.
@@ -74,7 +73,6 @@ pub fn routes<S: BatchStateMachine>(api: web::Data<Api<S>>) -> impl FnOnce(&mut 
                 config.service(api.guard.operator_route(route));
             }
         }
-        compat::routes::add(config, &api);
         config
             .app_data(api)
             .service(resource("/version").get(status::version).head(status::version))
@@ -91,6 +89,6 @@ where
     resource(&format!("{prefix}/{path}")).post(handler)
 }
 
-pub(crate) fn resource(path: &str) -> Resource {
+fn resource(path: &str) -> Resource {
     web::resource(path).default_service(web::to(|| async { ApiError::method_not_allowed().error_response() }))
 }

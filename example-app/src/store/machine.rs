@@ -10,7 +10,7 @@ use bytes::Bytes;
 use raft_actor::{ClusterTime, Digest, Position, SnapshotView, StateMachine, StateMachineError};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{AlarmKind, Command, KeyValue, Response, Store, Versions, first_layout};
+use super::{AlarmKind, Command, KeyValue, Response, Store, Versions, old_data};
 
 /// How many revisions a cluster skips when it starts from a backup without help from the clock.
 const REVISIONS_SKIPPED: i64 = 1_000_000_000;
@@ -86,20 +86,20 @@ impl StateMachine for Store {
     }
 
     fn decode_first_layout(bytes: &Bytes) -> Result<Command, StateMachineError> {
-        Ok(first_layout::encoding::decode_command(bytes)?)
+        Ok(old_data::encoding::decode_command(bytes)?)
     }
 
     fn restore_first_layout(&mut self, reader: &mut dyn Read) -> Result<(), StateMachineError> {
-        *self = first_layout::read_snapshot(reader)?;
+        *self = old_data::read_snapshot(reader)?;
         Ok(())
     }
 
     fn encode_first_layout_output(at: Position, output: &Response) -> Option<Bytes> {
-        first_layout::encoding::encode_output(at.id.term.0, output)
+        old_data::encoding::encode_output(at.id.term.0, output)
     }
 
     fn convert_first_layout_output(output: &Bytes) -> Option<Bytes> {
-        first_layout::encoding::convert_output(output)
+        old_data::encoding::convert_output(output)
     }
 }
 

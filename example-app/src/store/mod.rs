@@ -8,12 +8,12 @@ mod alarms;
 mod changes;
 mod command;
 mod compaction;
-mod first_layout;
 mod hash;
 pub mod json;
 mod leases;
 pub mod limits;
 mod machine;
+mod old_data;
 mod put;
 mod range;
 #[cfg(test)]

@@ -51,7 +51,6 @@ pub struct Plan {
     /// The port of node 1.
     port: u16,
     /// The distance between the ports of two nodes.
-    port_step: u16,
     /// Whether to delete the nodes' directories first.
     fresh: bool,
     /// Whether to restart nodes that exit.
@@ -92,7 +91,6 @@ impl Plan {
             nodes: number("nodes"),
             data: flags.get_one::<PathBuf>("data").cloned().unwrap_or_default(),
             port: number("port"),
-            port_step: 1,
             fresh: flags.get_flag("fresh"),
             restart: !flags.get_flag("no-restart"),
             logs: flags.get_flag("logs"),
@@ -101,17 +99,12 @@ impl Plan {
         }
     }
 
-    /// Sets the port of node 1, and the distance to the port of each further node.
-    pub fn with_ports(self, first: u16, step: u16) -> Plan {
-        Plan { port: first, port_step: step, ..self }
-    }
-
     pub(crate) fn with_checks(self) -> Plan {
         Plan { checks: true, ..self }
     }
 
     fn address(&self, node: u16) -> String {
-        format!("127.0.0.1:{}", u32::from(self.port) + u32::from(self.port_step) * u32::from(node - 1))
+        format!("127.0.0.1:{}", u32::from(self.port) + u32::from(node - 1))
     }
 
     fn directory(&self, node: u16) -> PathBuf {

@@ -1,5 +1,12 @@
 //! Applies the commands and restores the snapshots of the first release.
 //!
+//! The fixtures are in `tests/stored_data/fixtures`.
+//!
+//! | Format | Release | Fixture |
+//! |---|---|---|
+//! | Commands, outputs and snapshots in the first layout | 0.1.0 | `first-store.txt` |
+//! | Such commands, followed by today's | 0.1.2 | `third-continued-store.txt` |
+//!
 //! One node may replay a command that another one finds in its snapshot, and both must end up with the same
 //! store. So the replay drops what those snapshots lack: the order of the changes within a revision, and the
 //! deletions at the revision of a compaction.
