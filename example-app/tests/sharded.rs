@@ -234,7 +234,7 @@ fn a_recovered_data_group_skips_revisions_and_session_ids() {
     repeat(&cluster, put);
     cluster.kill(1);
     let directory = cluster.data(1).join("group1");
-    rt::System::new().block_on(raft_storage_file::survivor::recover(&directory, true)).unwrap();
+    rt::System::new().block_on(raft_storage_file::internal::survivor::recover(&directory, true)).unwrap();
     cluster.start(1);
     let written: Value = serde_json::from_str(&repeat(&cluster, put)).unwrap();
     let open = cluster.agent.post(format!("http://{}/raft/v1/session", cluster.address(1)));

@@ -11,7 +11,7 @@ use std::{
 use actix_web::rt::System;
 use raft_actor::GroupId;
 use raft_actor_client::Operator;
-use raft_storage_file::survivor;
+use raft_storage_file::internal::survivor;
 use serde_json::{Value, json};
 
 use crate::{

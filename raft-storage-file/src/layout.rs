@@ -6,14 +6,14 @@ use raft_actor::types::{GroupId, LogIndex};
 
 /// The size of a block in bytes. Headers and frames start at a multiple of this size, so a block with
 /// acknowledged data is never written again.
-pub const BLOCK_BYTES: u64 = 4096;
+pub(crate) const BLOCK_BYTES: u64 = 4096;
 /// The size of a sector in bytes. A disk writes a sector completely or not at all.
-pub const SECTOR_BYTES: usize = 512;
+pub(crate) const SECTOR_BYTES: usize = 512;
 /// The major version of the file format. This crate rejects files with an unknown major version.
-pub const FORMAT_MAJOR: u16 = 1;
+pub(crate) const FORMAT_MAJOR: u16 = 1;
 /// The minor version of the file format. It increases with changes that older versions of this crate can
 /// ignore.
-pub const FORMAT_MINOR: u16 = 0;
+pub(crate) const FORMAT_MINOR: u16 = 0;
 
 pub(crate) const SHARED_FOLDER: &str = "wal";
 
@@ -30,7 +30,7 @@ impl Layout {
     }
 
     /// The directory of the log.
-    pub fn folder(&self) -> &Path {
+    pub(crate) fn folder(&self) -> &Path {
         &self.folder
     }
 
@@ -45,12 +45,12 @@ impl Layout {
     }
 
     /// The temporary file for a new META.
-    pub fn meta_temporary(&self) -> PathBuf {
+    pub(crate) fn meta_temporary(&self) -> PathBuf {
         self.folder.join("META.tmp")
     }
 
-    /// The note that [`repair::set_aside`](crate::repair::set_aside) leaves when it renames a directory.
-    pub fn set_aside(&self) -> PathBuf {
+    /// The note that [`set_aside`](crate::tools::repair::set_aside) leaves when it renames a directory.
+    pub(crate) fn set_aside(&self) -> PathBuf {
         self.folder.join("SET-ASIDE")
     }
 
@@ -65,22 +65,22 @@ impl Layout {
     }
 
     /// The file with term and vote.
-    pub fn hard_state(&self) -> PathBuf {
+    pub(crate) fn hard_state(&self) -> PathBuf {
         self.folder.join("HARDSTATE")
     }
 
     /// The directory with the segments.
-    pub fn log(&self) -> PathBuf {
+    pub(crate) fn log(&self) -> PathBuf {
         self.folder.join("log")
     }
 
     /// A segment. Its name consists of the index of its first entry, and its id, which is never used again.
-    pub fn segment(&self, first: LogIndex, id: u64) -> PathBuf {
+    pub(crate) fn segment(&self, first: LogIndex, id: u64) -> PathBuf {
         self.log().join(format!("{:020}-{id:016x}.seg", first.0))
     }
 
     /// A prepared file for the next segment.
-    pub fn spare(&self, number: u64) -> PathBuf {
+    pub(crate) fn spare(&self, number: u64) -> PathBuf {
         self.log().join(format!("spare-{number}"))
     }
 }
@@ -127,9 +127,8 @@ impl GroupLayout {
 
 /// The meaning of a file name in the directory of the segments.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LogName {
+pub(crate) enum LogName {
     /// A segment, with the index of its first entry and its id.
-    #[allow(missing_docs, reason = "the names are self-explanatory")]
     Segment { first: LogIndex, id: u64 },
     /// A prepared file, which contains no data.
     Spare,
@@ -141,7 +140,7 @@ pub enum LogName {
 
 impl LogName {
     /// Interprets a file name.
-    pub fn parse(name: &str) -> LogName {
+    pub(crate) fn parse(name: &str) -> LogName {
         if name.starts_with("spare-") {
             return LogName::Spare;
         }

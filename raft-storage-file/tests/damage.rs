@@ -16,7 +16,7 @@ use raft_actor::{
 use raft_actor_testkit::seeds;
 use raft_storage_file::{
     disk::Disk,
-    inspect::{Verdict, inspect},
+    internal::inspect::{Verdict, inspect},
     simulated_disk::{SimulatedDisk, Unflushed},
 };
 

@@ -1,22 +1,18 @@
 //! Files and directories that disappear while they are in use, on a real disk.
 
-#![allow(deprecated, reason = "released programs use `FileGroupStorage`")]
-
 use std::{fs, path::Path, thread, time::Duration};
 
 use raft_actor::{
     storage::{GroupStorage, Storages},
     types::GroupId,
 };
-use raft_storage_file::FileGroupStorage;
 
-use crate::support::{IDENTITY, append, block_on, command, options, vote};
+use crate::support::{append, block_on, command, separate_logs, vote};
 
 const SEGMENT: &str = "group1/raft/log/00000000000000000001-0000000000000001.seg";
 
 fn open(folder: &Path, entries: u64) -> Storages {
-    let mut storages =
-        FileGroupStorage::new(folder, IDENTITY).with_options(options()).open(GroupId(1)).unwrap();
+    let mut storages = separate_logs(folder).open(GroupId(1)).unwrap();
     block_on(storages.log.recover()).unwrap();
     for index in 1..=entries {
         block_on(storages.log.write(&[vote(1, 1), append(vec![command(index, 1, 10_000)])])).unwrap();

@@ -24,8 +24,10 @@ use raft_actor_testkit::{Network, SimRuntime, seeds};
 use raft_storage_file::{
     FileLog, FileSnapshots, Identity, SharedGroupStorage,
     disk::Disk,
-    inspect::{Record, dump},
-    repair::{Loss, repair},
+    internal::{
+        inspect::{Record, dump},
+        repair::{Loss, repair},
+    },
     simulated_disk::{SimulatedDisk, Unflushed},
 };
 
@@ -239,7 +241,7 @@ impl Site {
         }
         let covered: u64 = snapshot.file_name().unwrap().to_str().unwrap()[..20].parse().unwrap();
         let (mut hit, mut current) = (BTreeMap::new(), 0);
-        let each = |record| match record {
+        let mut each = |record| match record {
             Record::Frame { file, offset, .. } if file == path && offset <= block as u64 => hit.clear(),
             Record::Group { group, .. } => current = group.0 as usize,
             Record::Entry { index, .. } if current == of_snapshot && index.0 <= covered => {}
@@ -249,7 +251,7 @@ impl Site {
             }
             _ => {}
         };
-        dump(&self.disk(0), DATA.as_ref(), each).unwrap();
+        dump(&self.disk(0), DATA.as_ref(), &mut |record, _| each(record)).unwrap();
         hit
     }
 }

@@ -1,7 +1,5 @@
 //! Entries that the file system or other tools put into a directory.
 
-#![allow(deprecated, reason = "released programs use `FileGroupStorage`")]
-
 use std::{
     fs::{self, Permissions},
     os::unix::fs::PermissionsExt,
@@ -14,9 +12,9 @@ use raft_actor::{
     types::GroupId,
 };
 use raft_storage_file::{
-    FileGroupStorage, FileLog, FileSnapshots,
+    FileLog, FileSnapshots,
     disk::{Disk, RealDisk},
-    inspect::{Verdict, inspect},
+    internal::inspect::{Verdict, inspect},
 };
 
 use crate::support::{IDENTITY, block_on};
@@ -80,7 +78,7 @@ fn a_foreign_entry_does_not_hide_other_files() {
 #[test]
 fn removing_a_group_deletes_only_its_own_files() {
     let data = tempfile::tempdir().unwrap();
-    let storage = FileGroupStorage::new(data.path(), IDENTITY);
+    let storage = crate::support::separate_logs(data.path());
     let (group, log) = (data.path().join("group7"), data.path().join("group7/raft"));
     with_foreign_entries(&[&group, &log], || {
         for _ in 0..2 {

@@ -6,8 +6,10 @@ use std::{path::Path, sync::Arc};
 use raft_actor::types::{LogId, LogIndex, Term};
 use raft_storage_file::{
     disk::Disk,
-    inspect::{Verdict, inspect},
-    repair::repair,
+    internal::{
+        inspect::{Verdict, inspect},
+        repair::repair,
+    },
     simulated_disk::{SimulatedDisk, Unflushed},
 };
 

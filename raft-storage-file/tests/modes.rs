@@ -1,7 +1,5 @@
 //! Who can read the files on a real disk.
 
-#![allow(deprecated, reason = "released programs use `FileGroupStorage`")]
-
 use std::{
     fs::{self, Permissions},
     os::unix::fs::PermissionsExt,
@@ -9,9 +7,8 @@ use std::{
 };
 
 use raft_actor::{storage::GroupStorage, types::GroupId};
-use raft_storage_file::FileGroupStorage;
 
-use crate::support::{IDENTITY, append, block_on, command, options, vote};
+use crate::support::{append, block_on, command, separate_logs, vote};
 
 fn mode(path: &Path) -> u32 {
     path.metadata().unwrap().permissions().mode() & 0o777
@@ -28,8 +25,7 @@ fn new_files_and_directories_are_private_and_existing_ones_keep_their_modes() {
     let parent = tempfile::tempdir().unwrap();
     let (parent, data) = (parent.path(), parent.path().join("data"));
     let write = |index| {
-        let mut storages =
-            FileGroupStorage::new(&data, IDENTITY).with_options(options()).open(GroupId(1)).unwrap();
+        let mut storages = separate_logs(&data).open(GroupId(1)).unwrap();
         block_on(storages.log.recover()).unwrap();
         block_on(storages.log.write(&[vote(1, 1), append(vec![command(index, 1, 10)])])).unwrap();
     };

@@ -15,7 +15,7 @@ use raft_actor::{
 };
 use raft_actor_testkit::{database::MemoryDatabase, network::Network, simulator::SimRuntime};
 use raft_storage_file::{
-    FileLog, FileSnapshots, Identity, Options, disk::Disk, repair::skip_command,
+    FileLog, FileSnapshots, Identity, Options, disk::Disk, internal::repair::skip_command,
     simulated_disk::SimulatedDisk,
 };
 

@@ -16,8 +16,10 @@ use raft_actor_testkit::suite::snapshot_storage::describe;
 use raft_storage_file::{
     FileLog, FileSnapshots,
     disk::Disk,
-    inspect::{Verdict, inspect},
-    repair::{Repaired, repair},
+    internal::{
+        inspect::{Verdict, inspect},
+        repair::{Repaired, repair},
+    },
     simulated_disk::{SimulatedDisk, Unflushed},
 };
 

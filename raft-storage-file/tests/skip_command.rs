@@ -5,7 +5,7 @@ use std::{io::ErrorKind, path::Path, sync::Arc};
 use raft_actor::{entry::Payload, storage::LogStorage, types::LogIndex};
 use raft_storage_file::{
     disk::Disk,
-    repair::skip_command,
+    internal::repair::skip_command,
     simulated_disk::{SimulatedDisk, Unflushed},
 };
 

@@ -43,14 +43,10 @@ fn the_file_storage_survives_power_cuts() {
 }
 
 #[test]
-#[allow(deprecated, reason = "released programs use `FileGroupStorage`")]
-fn the_group_storages_follow_the_contract() {
-    let [shared, separate] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+fn the_group_storage_follows_the_contract() {
+    let shared = tempfile::tempdir().unwrap();
     let open = || SharedGroupStorage::new(shared.path(), IDENTITY).with_options(options());
     group_storage::check_strict(open, |future| block_on(future), &[]);
-    let open = || raft_storage_file::FileGroupStorage::new(separate.path(), IDENTITY).with_options(options());
-    let omitted = ["GroupStorage::protect_replicas", "GroupStorage::damage"];
-    group_storage::check_strict(open, |future| block_on(future), &omitted);
 }
 
 #[test]

@@ -1,6 +1,10 @@
 //! Creates logs and their entries, and compares them with a model.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use raft_actor::{
@@ -9,7 +13,9 @@ use raft_actor::{
     types::{ClusterId, HardState, LogId, LogIndex, NodeId, Term},
 };
 use raft_actor_testkit::seeds;
-use raft_storage_file::{FileLog, Identity, Options, disk::Disk, simulated_disk::SimulatedDisk};
+use raft_storage_file::{
+    FileLog, Identity, Options, SharedGroupStorage, disk::Disk, simulated_disk::SimulatedDisk,
+};
 
 pub(crate) const FOLDER: &str = "/store";
 pub(crate) const IDENTITY: Identity = Identity { cluster_id: ClusterId(7), node_id: NodeId(3) };
@@ -23,6 +29,12 @@ pub(crate) fn options() -> Options {
         .with_recovery_threads(1)
         .with_idle_mark_after(Duration::from_secs(3600))
         .with_seed(42)
+}
+
+/// Returns a storage with a separate log for each group. A directory keeps the layout of its group 0.
+pub(crate) fn separate_logs(data: &Path) -> SharedGroupStorage {
+    drop(FileLog::open_with(data.join("group0/raft"), IDENTITY, options()).unwrap());
+    SharedGroupStorage::new(data, IDENTITY).with_options(options())
 }
 
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {

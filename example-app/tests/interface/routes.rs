@@ -1,7 +1,5 @@
 //! Lists the paths that the routers register, and probes which methods real nodes serve on them.
 
-#![allow(deprecated, reason = "released programs use `FileGroupStorage`")]
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{BufRead, BufReader, Write},
@@ -20,7 +18,7 @@ use raft_actor_admin::Admin;
 use raft_actor_testkit::{memory::MemoryLog, network::Network};
 use raft_harness::pins;
 use raft_net_http::{Api, Endpoint, ShardApi};
-use raft_storage_file::{FileGroupStorage, Identity};
+use raft_storage_file::{Identity, SharedGroupStorage};
 
 use crate::{
     PROGRAM,
@@ -100,7 +98,8 @@ async fn registered_paths(runtime: &SharedRuntime) -> BTreeSet<String> {
     let api = web::Data::new(api);
 
     let directory = tempfile::tempdir().unwrap();
-    let storage = FileGroupStorage::new(directory.path(), Identity { cluster_id: ClusterId(1), node_id: ID });
+    let storage =
+        SharedGroupStorage::new(directory.path(), Identity { cluster_id: ClusterId(1), node_id: ID });
     let transport = Network::new(runtime.clone(), 1).transport(ID);
     let groups = Groups::new(ID, [(ID, "node")], transport, runtime.clone());
     let builder = ShardedNode::<sharded::Store>::builder(&groups, storage).initial_groups(1);

@@ -4,7 +4,7 @@ use std::{fs, time::Duration};
 
 use actix_web::rt::System;
 use raft_actor::types::NodeId;
-use raft_storage_file::survivor::{self, Survivor};
+use raft_storage_file::internal::survivor::{self, Survivor};
 
 use super::{
     PROGRAM,

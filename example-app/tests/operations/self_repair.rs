@@ -15,8 +15,8 @@ use example_app::sharded::Store;
 use raft_actor::{ClientConfig, GroupId, NodeId};
 use raft_actor_client::{Operator, changes::MembersChange, connect_sharded, operator::ClusterEvent};
 use raft_storage_file::{
-    convert::{Direction, convert},
     disk::RealDisk,
+    internal::convert::{Direction, convert},
 };
 
 use super::{

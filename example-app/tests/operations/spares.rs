@@ -174,7 +174,9 @@ fn a_recovered_data_group_is_unhealthy_until_it_has_its_replicas_again() {
     let mut cluster = start(5, "serve-sharded", "--groups 1 --shards 2 --voters 3");
     (1..=3).for_each(|node| cluster.kill(node));
     for group in ["group0", "group1"].map(|group| cluster.data(1).join(group)) {
-        actix_web::rt::System::new().block_on(raft_storage_file::survivor::recover(&group, true)).unwrap();
+        actix_web::rt::System::new()
+            .block_on(raft_storage_file::internal::survivor::recover(&group, true))
+            .unwrap();
     }
     cluster.start(1);
     [4, 5].into_iter().for_each(|node| join(&mut cluster, node, 1));

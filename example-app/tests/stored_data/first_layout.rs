@@ -14,8 +14,10 @@ use raft_actor::{
     storage::LogStorage,
 };
 use raft_storage_file::{
-    inspect::{Verdict, inspect},
-    repair::repair,
+    internal::{
+        inspect::{Verdict, inspect},
+        repair::repair,
+    },
     simulated_disk::{SimulatedDisk, Unflushed},
 };
 use serde::Deserialize;

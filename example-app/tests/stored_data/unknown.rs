@@ -6,8 +6,10 @@ use example_app::store::Store;
 use raft_actor::{BatchStateMachine, LogIndex, Sessions, backup::BackupReader, state_machine::Records};
 use raft_storage_file::{
     disk::Disk,
-    inspect::{Verdict, inspect},
-    repair::{repair, set_aside, skip_command},
+    internal::{
+        inspect::{Verdict, inspect},
+        repair::{repair, set_aside, skip_command},
+    },
     simulated_disk::SimulatedDisk,
 };
 

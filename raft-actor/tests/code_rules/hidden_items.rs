@@ -5,7 +5,6 @@ use super::{assert_none, code_of, files};
 /// The hidden items whose paths programs rely on.
 const RELEASED: &[&str] = &[
     // A release has documented them.
-    "pub use compat::FileGroupStorage;",
     "pub mod mutants;",
     // An example uses it.
     "pub mod mixed;",

@@ -9,8 +9,7 @@ use raft_net_http::Settings;
 use raft_storage_file::{
     FileLog,
     disk::{Disk, RealDisk},
-    inspect::inspect,
-    layout::is_foreign,
+    internal::{inspect::inspect, is_foreign},
 };
 
 const MARKER: &str = "HAS-STORE";

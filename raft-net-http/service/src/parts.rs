@@ -13,7 +13,7 @@ use raft_net_http::{
     Endpoint, Settings,
     internal::{BesideHttp, HttpAddresses},
 };
-use raft_storage_file::{Options, layout::Layout};
+use raft_storage_file::{Options, internal::Layout};
 
 /// Starts the receiving end of a program's own transport.
 pub(crate) type OnInbox = Box<dyn FnOnce(&Settings, Arc<dyn Inbox>) -> io::Result<()> + Send>;

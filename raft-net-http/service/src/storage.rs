@@ -15,7 +15,7 @@ use raft_actor::{
 };
 use raft_net_http::{Settings, settings::SettingsError};
 use raft_storage_file::{
-    FileLog, FileSnapshots, Identity, SharedGroupStorage, layout::is_foreign, repair::SelfRepair,
+    FileLog, FileSnapshots, Identity, SharedGroupStorage, internal::is_foreign, repair::SelfRepair,
 };
 
 use crate::parts::Parts;

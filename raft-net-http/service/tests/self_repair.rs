@@ -9,7 +9,7 @@ use raft_service::{
     raft_actor::{GroupId, NodeId},
     testing::Cluster,
 };
-use raft_storage_file::{FileSnapshots, Identity, repair::self_repair};
+use raft_storage_file::{FileSnapshots, Identity};
 
 use crate::{
     sharded::until,
@@ -26,18 +26,14 @@ fn assert_reports_the_repair(operator: Operator) {
 }
 
 /// Damages the log of a node that restarts.
-pub(crate) fn damaged(settings: Settings, log: &str) -> Settings {
+pub(crate) fn damaged(mut settings: Settings, log: &str) -> Settings {
     // One of two blocks has entries. The other one can be the mark of an idle log.
-    with_damaged_blocks(settings, log, 2)
-}
-
-fn with_damaged_blocks(mut settings: Settings, log: &str, count: usize) -> Settings {
     for file in fs::read_dir(settings.data.join(log).join("log")).into_iter().flatten() {
         let file = file.unwrap().path();
         if file.extension().is_some_and(|it| it == "seg") {
             let mut bytes = fs::read(&file).unwrap();
             let blocks = bytes.iter().rposition(|byte| *byte != 0).unwrap() / 4096;
-            (0..count).for_each(|number| bytes[(blocks - 5 - number) * 4096 + 20] ^= 1);
+            (0..2).for_each(|number| bytes[(blocks - 5 - number) * 4096 + 20] ^= 1);
             fs::write(&file, bytes).unwrap();
         }
     }
@@ -126,39 +122,6 @@ async fn a_file_of_the_application_is_no_damaged_snapshot() {
     fs::write(cluster.node(1).settings().data.join("index.snap"), "of the application").unwrap();
     cluster.restart(1);
     assert!(cluster.node(1).settings().data.join("index.snap").exists());
-}
-
-#[tokio::test]
-async fn without_a_survey_a_damaged_file_is_repaired_but_a_missing_one_is_not() {
-    let mut cluster = Cluster::start(async |settings| {
-        let settings = slow_elections(settings);
-        let raft = Service::builder(Counters::default()).settings(patient(settings)).start().await?;
-        tokio::spawn(raft.clone().serve(|_| {}));
-        Ok(raft)
-    });
-    let leader = cluster.leader().await;
-    for _ in 0..20 {
-        cluster.node(leader).write(add("a", 1)).await.unwrap();
-    }
-    cluster.node(leader).node().snapshot().await.unwrap();
-    let settings = cluster.node(leader).settings().clone();
-    let identity = Identity { cluster_id: settings.cluster_id, node_id: settings.node_id };
-    cluster.kill(leader);
-    let snapshot = fs::read_dir(settings.data.join("snapshots")).unwrap().next().unwrap().unwrap().path();
-    fs::write(snapshot, [7; 100]).unwrap();
-    assert!(self_repair(&settings.data, identity).unwrap().ends_with("nothing is lost"));
-
-    let record = settings.data.join(".self-repair");
-    fs::remove_file(&record).unwrap();
-    let (vote, moved) = (settings.data.join("raft/HARDSTATE"), settings.data.join("moved"));
-    fs::rename(&vote, &moved).unwrap();
-    assert_eq!(self_repair(&settings.data, identity), None);
-    assert!(!record.exists());
-
-    fs::rename(moved, vote).unwrap();
-    // A single block can be a frame without entries.
-    let repair = self_repair(&with_damaged_blocks(settings, "raft", 5).data, identity);
-    assert!(repair.unwrap().ends_with("the leader sends what is lost"));
 }
 
 #[tokio::test]

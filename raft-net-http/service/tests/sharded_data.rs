@@ -1,7 +1,5 @@
 //! The data directories that a sharded program can find.
 
-#![allow(deprecated, reason = "released programs use `FileGroupStorage`")]
-
 use std::{
     collections::BTreeMap,
     fs,
@@ -17,7 +15,7 @@ use raft_service::{
         sessions::{SessionCommand, SessionId, SessionLimits, SessionOutput},
         storage::GroupStorage,
     },
-    raft_storage_file::{FileGroupStorage, FileLog, Identity},
+    raft_storage_file::{FileLog, Identity, SharedGroupStorage},
 };
 use serde::{Deserialize, Serialize};
 
@@ -54,7 +52,7 @@ async fn a_sharded_program_refuses_the_directory_of_one_group_and_changes_nothin
 
     let before = listing(directory.path());
     let builder = || ShardedService::<Counters>::builder().settings(settings.clone());
-    let composed = FileGroupStorage::new(directory.path(), identity(&settings));
+    let composed = SharedGroupStorage::new(directory.path(), identity(&settings));
     for builder in [builder(), builder().storage(composed)] {
         let error = builder.start().await.unwrap_err().to_string();
         assert!(error.contains("belongs to a program with one Raft group"), "{error}");
@@ -114,12 +112,12 @@ async fn a_sharded_service_creates_no_shard_map_next_to_another_log() {
 fn a_directory_that_already_has_both_logs_still_opens() {
     let directory = tempfile::tempdir().unwrap();
     let identity = identity(&settings(directory.path(), &[]));
-    let (data, groups) = (directory.path(), FileGroupStorage::new(directory.path(), identity));
+    let data = directory.path();
     drop(FileLog::open(data.join("log"), identity).unwrap());
-    drop(groups.open(GroupId(0)).unwrap());
+    drop(FileLog::open(data.join("group0/raft"), identity).unwrap());
     fs::rename(data.join("log"), data.join("raft")).unwrap();
     FileLog::open(data.join("raft"), identity).unwrap();
-    groups.open(GroupId(0)).unwrap();
+    SharedGroupStorage::new(data, identity).open(GroupId(0)).unwrap();
 }
 
 /// The state machine of a composed program has postcard commands, and JSON snapshots. Its successor has no
@@ -186,7 +184,9 @@ async fn write_in<M: Sharded<Command = (String, u64), Output = u64>>(
 /// Leaves a moved shard with the sum 6: partly in a snapshot, and partly in the log.
 async fn write_composed_data(settings: &Settings) -> SessionId {
     let groups: Groups = settings.groups(ActixRuntime::new(1).unwrap());
-    let storage = FileGroupStorage::new(&settings.data, identity(settings));
+    // The other groups follow group 0, and get separate logs.
+    drop(FileLog::open(settings.data.join("group0/raft"), identity(settings)).unwrap());
+    let storage = SharedGroupStorage::new(&settings.data, identity(settings));
     let builder = ShardedNode::<Sums<true, true>>::builder(&groups, storage).shards(1);
     let node = settings.configure_sharded(builder).unwrap().start().await.unwrap();
     let opened = node.write_to(ShardId(0), SessionCommand::Open(SessionLimits::default())).await.unwrap();

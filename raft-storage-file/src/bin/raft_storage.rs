@@ -16,12 +16,14 @@ use raft_actor::{
     types::{LogIndex, NodeId, ShardId},
 };
 use raft_storage_file::{
-    convert::{Direction, convert},
     disk::{Disk, RealDisk},
-    inspect::{Damage, LogReport, Record, Report, SegmentReport, SnapshotReport, Verdict, inspect},
-    internal::{check_database, dump_with_commands},
-    repair::{Loss, repair, set_aside, skip_command},
-    survivor::recover,
+    internal::{
+        check_database,
+        convert::{Direction, convert},
+        inspect::{self, Damage, LogReport, Record, Report, SegmentReport, SnapshotReport, Verdict, inspect},
+        repair::{Loss, repair, set_aside, skip_command},
+        survivor::recover,
+    },
 };
 
 /// The exit code if a directory could not be read.
@@ -145,7 +147,7 @@ fn convert_command() -> Command {
     subcommand("convert", about)
         .mut_arg("directory", |directory| directory.help("Data directory of the node"))
         .after_help("You can interrupt this command and run it again. The node also starts in between")
-        .arg(to.help("`shared` is faster. Programs built with release 0.1.1 need `separate`"))
+        .arg(to.help("`shared` is faster. With `separate`, each group has its own thread and fsync"))
 }
 
 fn recover_command() -> Command {
@@ -281,7 +283,7 @@ fn dump_all(disk: &Arc<dyn Disk>, flags: &ArgMatches, out: &mut dyn Write) -> Re
     let json = flags.get_flag("json");
     let mut code = 0;
     let mut written = Ok(());
-    dump_with_commands(disk, folder(flags), &mut |record, command| {
+    inspect::dump(disk, folder(flags), &mut |record, command| {
         if let Record::Damage { .. } = record {
             code = Verdict::Damaged { file: PathBuf::new(), offset: 0, detail: String::new() }.exit_code();
         }

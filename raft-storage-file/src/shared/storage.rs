@@ -46,7 +46,7 @@ use crate::{
 /// fail.
 ///
 /// A data directory with a separate log for each group opens unchanged, and keeps this layout, also for new
-/// groups. [`convert`](crate::convert) changes the layout in both directions.
+/// groups. `raft-storage convert` changes the layout in both directions.
 ///
 /// Create one `SharedGroupStorage` for a directory, and clone it if necessary. The directory is locked while
 /// the log of any group is open.

@@ -41,7 +41,7 @@ const COPY_BYTES: u64 = 4 << 20;
 pub enum Direction {
     /// Into one log, which needs [`SharedGroupStorage`](crate::SharedGroupStorage).
     ToShared,
-    /// Into a log for each group, which release 0.1.1 can open too.
+    /// Into a log for each group.
     ToSeparate,
 }
 

@@ -80,6 +80,9 @@ fn missing_snapshot(disk: &dyn Disk, log: &LogReport, snapshots: &[SnapshotRepor
     })
 }
 
+/// Receives a record, and the bytes of its command if it has one.
+type Each<'a> = &'a mut dyn FnMut(Record, Option<&[u8]>);
+
 /// Passes every frame and every entry of the logs in a directory to `each`, including damaged places. For
 /// the directory of a group in a shared log, it leaves out the other groups.
 ///
@@ -87,19 +90,7 @@ fn missing_snapshot(disk: &dyn Disk, log: &LogReport, snapshots: &[SnapshotRepor
 ///
 /// The same as for [`inspect`], [`StorageError::Refused`] if a file has an unknown format, and
 /// [`StorageError::Io`] if a segment cannot be opened.
-pub fn dump(disk: &Arc<dyn Disk>, folder: &Path, mut each: impl FnMut(Record)) -> Result<(), StorageError> {
-    dump_with_commands(disk, folder, &mut |record, _| each(record))
-}
-
-/// Receives a record, and the bytes of its command if it has one.
-pub(crate) type Each<'a> = &'a mut dyn FnMut(Record, Option<&[u8]>);
-
-/// Does the same as [`dump`], whose released records have a command only in hexadecimal.
-pub(crate) fn dump_with_commands(
-    disk: &Arc<dyn Disk>,
-    folder: &Path,
-    each: Each<'_>,
-) -> Result<(), StorageError> {
+pub fn dump(disk: &Arc<dyn Disk>, folder: &Path, each: Each<'_>) -> Result<(), StorageError> {
     let found: Vec<PathBuf> = DataFolder::find(&**disk, folder)?.logs;
     let is_one_log: bool = found.len() == 1;
     let (members, logs): (Vec<Member>, Vec<PathBuf>) = shared_log::split(disk, found);

@@ -31,7 +31,7 @@ use raft_actor::{
     types::{HardState, LogId, LogIndex},
 };
 
-pub use self::unattended::{SelfRepair, self_repair};
+pub use self::unattended::SelfRepair;
 use self::{rewrite::DamagedLog, snapshots::Snapshots};
 use super::{
     data_folder::DataFolder,
@@ -91,7 +91,7 @@ impl Repaired {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Loss {
-    /// The directory of the node or the group, as [`recover`](crate::survivor::recover) needs it.
+    /// The directory of the node or the group, as [`recover`](super::survivor::recover) needs it.
     pub folder: PathBuf,
     /// The last entry that is left, in the log or in a snapshot.
     pub kept: LogIndex,
@@ -100,8 +100,6 @@ pub struct Loss {
     pub last_known: LogIndex,
     /// Whether this repair causes the loss. Otherwise, the log only has the fence of an earlier one.
     is_new: bool,
-    /// Whether the other voters can elect a leader, according to the last membership that is readable.
-    is_replicated: bool,
 }
 
 /// Repairs a data directory. If `really` is false, changes nothing and returns what would be done.

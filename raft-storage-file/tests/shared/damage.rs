@@ -9,8 +9,10 @@ use raft_actor::{
 use raft_actor_testkit::seeds;
 use raft_storage_file::{
     disk::Disk,
-    inspect::{Verdict, inspect},
-    repair::repair,
+    internal::{
+        inspect::{Verdict, inspect},
+        repair::repair,
+    },
     simulated_disk::{SimulatedDisk, Unflushed},
 };
 

@@ -1,24 +1,22 @@
 //! The format of the shared log, directories with a log for each group, and the conversion between them.
 
-#![allow(deprecated, reason = "released programs use `FileGroupStorage`")]
-
 use std::{fs, io::ErrorKind, path::Path};
 
 use raft_actor::{
-    storage::{GroupStorage, StorageError},
+    storage::{GroupStorage, LogStorage, StorageError},
     types::{GroupId, NodeId},
 };
 use raft_storage_file::{
-    FileGroupStorage, FileLog, Identity, SharedGroupStorage,
-    convert::{Direction, convert},
+    FileLog, Identity, SharedGroupStorage,
     disk::Disk,
+    internal::convert::{Direction, convert},
     simulated_disk::{SimulatedDisk, Unflushed},
 };
 
 use super::{Node, random_step, segments, shared, storage_with};
 use crate::{
     format::{compare, dump, steps},
-    support::{FOLDER, IDENTITY, Model, block_on, options, some_below},
+    support::{FOLDER, IDENTITY, Model, block_on, options, separate_logs, some_below},
 };
 
 #[test]
@@ -40,16 +38,14 @@ fn on_real_disk(folder: &Path) -> Node {
 #[test]
 fn a_directory_with_separate_logs_keeps_them_also_for_new_groups() {
     let folder = tempfile::tempdir().unwrap();
-    let separate = FileGroupStorage::new(folder.path(), IDENTITY).with_options(options());
-    drop(separate.open(GroupId(0)).unwrap());
-    let mut node = on_real_disk(folder.path());
+    let mut node = Node::on(separate_logs(folder.path()));
     for group in 0..2 {
         node.start(group).unwrap();
         node.push(group, 1, 10);
         node.groups.clear();
-        let mut log = separate.open(GroupId(group)).unwrap().log;
+        let mut log = FileLog::open(folder.path().join(format!("group{group}/raft")), IDENTITY).unwrap();
         let state = block_on(log.recover()).unwrap();
-        assert_eq!(Model::read(&mut *log, &state).unwrap(), node.models[&group]);
+        assert_eq!(Model::read(&mut log, &state).unwrap(), node.models[&group]);
     }
     assert!(!folder.path().join("wal").exists());
 }
@@ -67,7 +63,8 @@ fn no_program_starts_empty_next_to_a_shared_log_or_without_it() {
     assert!(refusal(&on_real_disk(data).storage, 1).contains("is in use by process"));
     node.groups.clear();
 
-    assert!(refusal(&FileGroupStorage::new(data, IDENTITY), 0).contains("convert --to separate"));
+    let as_own_log = FileLog::open(data.join("group0/raft"), IDENTITY).unwrap_err();
+    assert!(as_own_log.to_string().contains("convert --to separate"));
     for name in ["raft", "wal"] {
         assert!(matches!(FileLog::open(data.join(name), IDENTITY), Err(StorageError::Refused(_))), "{name}");
     }

@@ -5,8 +5,8 @@ use std::{fs, sync::Arc};
 use raft_actor::NodeId;
 use raft_actor_client::Operator;
 use raft_storage_file::{
-    convert::{Direction, convert},
     disk::RealDisk,
+    internal::convert::{Direction, convert},
 };
 use serde_json::{Value, json};
 

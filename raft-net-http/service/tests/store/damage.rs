@@ -15,8 +15,10 @@ use raft_service::{
 };
 use raft_storage_file::{
     disk::{Disk, RealDisk},
-    inspect::{Verdict, inspect},
-    internal::check_database,
+    internal::{
+        check_database,
+        inspect::{Verdict, inspect},
+    },
 };
 
 use super::{Command, DATABASE, ITEMS, Shop, add, alone, compact, count, serve, until};

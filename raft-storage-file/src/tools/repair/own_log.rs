@@ -7,13 +7,12 @@ use std::{path::Path, sync::Arc};
 
 use raft_actor::{
     entry::Payload,
-    membership::Membership,
     storage::StorageError,
     types::{LogId, LogIndex},
 };
 
 use super::{
-    Loss, Repaired, fenced, is_fenced, last_applied, lock_log, put_aside,
+    Repaired, fenced, is_fenced, last_applied, lock_log, put_aside,
     rewrite::DamagedLog,
     salvage::Salvage,
     snapshots::{Kept, Snapshots},
@@ -64,7 +63,7 @@ fn rewrite(
     let (folder, meta, _lock) = lock_log(disk, log)?;
     let log = DamagedLog::read(folder, of_log)?;
     let (salvage, mut hard_state) = (&log.salvage, log.hard_state());
-    let ((runs, members), purged, last) = (runs_of(salvage)?, salvage.newest().purged, salvage.last());
+    let (runs, purged, last) = (runs_of(salvage)?, salvage.newest().purged, salvage.last());
     if let Some(run) = runs.last().filter(|run| run.last.term > hard_state.term) {
         return Err(
             log.lost_vote(format!("the term is {}, but the log has entry {}", hard_state.term, run.last))
@@ -100,21 +99,14 @@ fn rewrite(
         Meta { is_mixed: true, ..meta }.write(&**disk, &log.folder.layout)?;
     }
     let has_loss = !is_complete || is_fenced(hard_state);
-    let members = members.as_ref().map(|(index, members)| (*index, &**members));
-    let is_replicated = snapshots.has_other_quorum(meta.identity.node_id, members);
-    let loss = Loss { is_replicated, ..snapshots.loss(named, kept, last, !is_complete) };
-    let losses = Vec::from_iter(has_loss.then_some(loss));
+    let losses = Vec::from_iter(has_loss.then(|| snapshots.loss(named, kept, last, !is_complete)));
     let put_aside = log.replace(new, hard_state)?;
     Ok(Repaired { put_aside, losses, ..Repaired::new(why, (kept.purged, kept.last), hard_state) })
 }
 
-/// A membership, and the index of its entry.
-type Members = (LogIndex, Box<Membership>);
-
-/// Returns the intact entries that no intact frame has replaced, sorted by index, and the last intact
-/// membership.
-fn runs_of(salvage: &Salvage) -> Result<(Vec<Run>, Option<Members>), StorageError> {
-    let (mut runs, mut members): (Vec<Run>, _) = (Vec::new(), None);
+/// Returns the intact entries that no intact frame has replaced, sorted by index.
+fn runs_of(salvage: &Salvage) -> Result<Vec<Run>, StorageError> {
+    let mut runs: Vec<Run> = Vec::new();
     for (number, frame) in salvage.frames.iter().enumerate() {
         let previous = LogId::new(frame.header.prev_term, frame.header.first_index.previous());
         cut_after(&mut runs, previous.index);
@@ -129,12 +121,9 @@ fn runs_of(salvage: &Salvage) -> Result<(Vec<Run>, Option<Members>), StorageErro
                 }
                 _ => runs.push(Run { frame: number, previous, last: entry.id }),
             }
-            if let Payload::Membership(membership) = entry.payload {
-                members = Some((entry.id.index, membership));
-            }
         }
     }
-    Ok((runs, members))
+    Ok(runs)
 }
 
 fn cut_after(runs: &mut Vec<Run>, last: LogIndex) {

@@ -39,9 +39,8 @@ pub(super) struct Plan {
 
 #[derive(PartialEq)]
 pub(super) enum Step {
-    /// Runs [`repair`](super::repair). `is_evident` says that the files alone show both the damage, and a
-    /// quorum of other voters for each loss.
-    Repair { is_evident: bool },
+    /// Runs [`repair`](super::repair).
+    Repair,
     /// Empties a log whose snapshot is missing, where the tool can't know that.
     Empty { log: PathBuf },
     /// Drops a restored state that has never served, if the cluster does not continue from that backup.
@@ -185,8 +184,7 @@ impl Directory {
                 replicas.push(first.ok_or_else(|| waiting(&problem))?);
             }
         }
-        let is_evident = absence.is_none() && losses.iter().all(|loss| loss.is_replicated);
-        Ok(Some(Plan { problem, step: Step::Repair { is_evident }, replicas }))
+        Ok(Some(Plan { problem, step: Step::Repair, replicas }))
     }
 
     /// Returns whether only snapshots of data groups are damaged. The running node repairs these, because

@@ -97,13 +97,9 @@ pub(super) fn rewrite(
         // The records of a removed or converted group can outlive it.
         let exists = member.is_some() || (without_meta.contains(&key.group) && !hard_state.is_retired());
         if exists && (hard_state != replica.state.hard_state || is_fenced(hard_state)) {
-            let members = replica.memberships.last_key_value().map(|(index, (_, it))| (*index, it));
-            // A replica that has only just started has no entries, and so no members.
-            let is_new = last == LogIndex(0) && snapshots.covered() == LogId::ZERO && members.is_none();
-            let is_replicated = is_new || snapshots.has_other_quorum(node, members);
             let loss =
                 snapshots.loss(&data.group(key.group), kept, last, !remains.has_state() || !has_entries);
-            losses.push(Loss { is_replicated, ..loss });
+            losses.push(loss);
             done.hard_state = hard_state;
         }
         if snapshots.lack(purged) {

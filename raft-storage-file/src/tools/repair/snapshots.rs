@@ -4,9 +4,8 @@ use std::path::{Path, PathBuf};
 
 use raft_actor::{
     entry::SnapshotMeta,
-    membership::Membership,
     storage::StorageError,
-    types::{HardState, LogId, LogIndex, NodeId},
+    types::{HardState, LogId, LogIndex},
 };
 
 use super::{Loss, is_fenced, refuse};
@@ -21,8 +20,6 @@ pub(super) struct Snapshots {
     /// The newest intact snapshot.
     pub(super) newest: Option<SnapshotMeta>,
     pub(super) damaged: Vec<PathBuf>,
-    /// The newest snapshot with an intact header.
-    described: Option<SnapshotMeta>,
     /// Whether these are all snapshots of the log. A program can keep them where the tool does not look.
     are_all: bool,
 }
@@ -39,8 +36,6 @@ impl Snapshots {
         let mut found = Snapshots::default();
         for path in files.iter().filter(|path| path.extension().is_some_and(|it| it == "snap")) {
             let file = SnapshotFile::open(disk, path, None);
-            let headers = found.described.take().into_iter().chain(file.iter().map(|it| it.snapshot.clone()));
-            found.described = headers.max_by_key(|it| it.last.index);
             match file.and_then(|file| file.verify().map(|()| file.snapshot)) {
                 Ok(snapshot) if snapshot.last.index < found.covered().index => {}
                 Ok(snapshot) => found.newest = Some(snapshot),
@@ -106,20 +101,10 @@ impl Snapshots {
         if applied > kept.last.max(self.covered()) { last.max(applied.index) } else { last }
     }
 
-    /// Returns whether the other voters of `node` can elect a leader. `logged` is the last readable
-    /// membership in its log.
-    pub(super) fn has_other_quorum(&self, node: NodeId, logged: Option<(LogIndex, &Membership)>) -> bool {
-        let of_snapshot = self.described.as_ref().map(|it| (it.last.index, &*it.membership));
-        of_snapshot.into_iter().chain(logged).max_by_key(|(index, _)| *index).is_some_and(|(_, members)| {
-            members.has_quorum(|it| it != node)
-                && members.nodes().any(|it| it != node && members.can_lead(it))
-        })
-    }
-
     /// Describes the loss of a log in `folder`, which had the entries up to `last` or more.
     pub(super) fn loss(&self, folder: &Path, kept: Kept, last: LogIndex, is_new: bool) -> Loss {
         let kept = kept.last.index.max(self.covered().index);
-        Loss { folder: folder.to_owned(), kept, last_known: last.max(kept), is_new, is_replicated: true }
+        Loss { folder: folder.to_owned(), kept, last_known: last.max(kept), is_new }
     }
 
     /// Describes the loss of an intact log that ends with `last`, if it has a fence already. A repair adds

@@ -5,7 +5,7 @@ use std::{
     io::ErrorKind,
     path::{Path, PathBuf},
     sync::Arc,
-    time::{Duration, UNIX_EPOCH},
+    time::Duration,
 };
 
 use raft_actor::{internal::ReplicaContents, node::Survey, storage::StorageError};
@@ -28,30 +28,7 @@ use crate::{
     },
 };
 
-/// Checks the data directory of a node that is about to start, and [repairs](super::repair) damaged files.
-/// After a repair, returns its description. Prefer [`SelfRepair`]: this function can't ask a leader, so it
-/// also drops damaged entries if the other nodes have lost them too.
-///
-/// It changes nothing if a file is missing or unreadable, if the other voters of a group could not elect a
-/// leader without this node, if the last such repair is less than a day old, or if
-/// [`repair`](super::repair) refuses. It logs the reason, and the start then fails as it would without this
-/// call.
-pub fn self_repair(folder: &Path, node: Identity) -> Option<String> {
-    let repair = SelfRepair::new(folder, node);
-    let done = repair.0.plan().and_then(|plan| match plan {
-        Some(plan @ Plan { step: Step::Repair { is_evident: true }, .. }) => {
-            repair.carry_out(plan, UNIX_EPOCH.elapsed().unwrap_or_default()).map(Some)
-        }
-        Some(Plan { problem, step: Step::Repair { .. }, .. }) => refuse(format!(
-            "{problem}, and this program can't ask a leader for the data; run `raft-storage repair` while \
-             the other voters have a leader, or use `SelfRepair` in the program"
-        )),
-        _ => Ok(None),
-    });
-    done.inspect_err(|error| repair.give_up(error)).ok()?
-}
-
-/// Checks the data directory of a node that is about to start, and [repairs](super::repair) any damage.
+/// Checks the data directory of a node that is about to start, and repairs any damage.
 ///
 /// If the repair costs an entry or a vote, or if a file is missing or unreadable, it first needs a response
 /// from a current leader of each affected group. It also drops a restored state that has never served, if the
@@ -95,7 +72,7 @@ impl SelfRepair {
     /// Returns the description of the repair, if there was one, for `Admin::report_startup_repairs` of
     /// `raft-actor-admin`. Blocks while it reads and writes the files.
     ///
-    /// If the last repair is less than a day old, or if [`repair`](super::repair) refuses, this method logs
+    /// If the last repair is less than a day old, or if the repair is unsafe, this method logs
     /// the reason, and the start fails as it would without the call.
     ///
     /// # Errors
@@ -171,7 +148,7 @@ impl SelfRepair {
             })?;
         }
         let (has_loss, put_aside) = match step {
-            Step::Repair { .. } => {
+            Step::Repair => {
                 repair_with(disk, path, true, true).map(|it| (!it.losses.is_empty(), it.put_aside))?
             }
             Step::Empty { log } => (true, empty_log(disk, &log, Vec::new())?),

@@ -1,23 +1,23 @@
-//! Code that serves only the data and the programs of old releases. Its callers are `Store::write_group`,
-//! which raises the version in META, `FileLog::exclude_older_releases` and `SharedStore::open`.
+//! Opens the data of older releases, and marks in META what they would misread.
+//!
+//! The fixtures are in `example-app/tests/stored_data/fixtures`.
+//!
+//! | Format | Release | Fixture | Code |
+//! |---|---|---|---|
+//! | Log and snapshots in the first layout | 0.1.0 | `first-*.txt` | The decoders of `raft-actor` |
+//! | Such a log, continued (2.0) | 0.1.2 | `third-continued-store.txt` | `exclude_older_releases` |
+//! | A separate log for each group | 0.1.1 | `second-shards.txt` | `SharedGroupStorage`, `convert` |
+//! | A log without the file APPLIED | Before 0.1.3 | `third-store.txt` | `AppliedFile` |
+//! | One fence for a whole shared log | 0.1.2 | None | `pass_fence_to_groups` |
 
-#![allow(deprecated, reason = "this module implements `FileGroupStorage`")]
+use std::collections::BTreeMap;
 
-use std::{collections::BTreeMap, path::PathBuf};
-
-use raft_actor::{
-    entry::LogWrite,
-    storage::{GroupStorage, StorageError, Storages},
-    types::{GroupId, HardState},
-};
+use raft_actor::{entry::LogWrite, storage::StorageError, types::HardState};
 
 use crate::{
-    FileLog, FileSnapshots, Identity, Options,
     error::if_space,
     identity::Meta,
-    layout::GroupLayout,
     log::store::Store,
-    removal::remove_folder,
     shared::{
         index::Replica,
         member::{Member, groups_in},
@@ -25,46 +25,6 @@ use crate::{
         store::{RETIRED, SharedStore},
     },
 };
-
-/// Stores each group in a directory of its own. Group 7 has its log in `group7/raft`, and its snapshots in
-/// `group7/snapshots`. Group 0 refuses to start empty in the data directory of a program with one group.
-///
-/// Each group has a thread, and flushes on its own.
-#[deprecated(since = "0.1.3", note = "use `SharedGroupStorage`, which opens the same directories")]
-#[derive(Clone, Debug)]
-pub struct FileGroupStorage {
-    layout: GroupLayout,
-    identity: Identity,
-    options: Options,
-}
-
-impl FileGroupStorage {
-    /// Uses `folder` for all groups of one node. The first group creates the folder if it is missing.
-    pub fn new(folder: impl Into<PathBuf>, identity: Identity) -> FileGroupStorage {
-        FileGroupStorage { layout: GroupLayout::of(&folder.into()), identity, options: Options::default() }
-    }
-
-    /// Sets the options of each log.
-    pub fn with_options(self, options: Options) -> FileGroupStorage {
-        FileGroupStorage { options, ..self }
-    }
-}
-
-impl GroupStorage for FileGroupStorage {
-    fn open(&self, group: GroupId) -> Result<Storages, StorageError> {
-        let log = FileLog::open_with(self.layout.log(group), self.identity, self.options.clone())?;
-        let snapshots = FileSnapshots::open(self.layout.snapshots(group), self.identity)?;
-        Ok(Storages { log: Box::new(log), snapshots: Box::new(snapshots) })
-    }
-
-    fn stored_groups(&self) -> Result<Vec<GroupId>, StorageError> {
-        crate::SharedGroupStorage::new(self.layout.folder(), self.identity).stored_groups()
-    }
-
-    fn remove(&self, group: GroupId) -> Result<(), StorageError> {
-        remove_folder(&self.layout.group(group))
-    }
-}
 
 impl Store {
     /// Older releases ignore the minor version, so elections need not wait for it on a full disk.
