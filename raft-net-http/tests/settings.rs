@@ -46,6 +46,47 @@ fn settings_have_defaults() {
 }
 
 #[test]
+fn a_removed_setting_is_refused_in_every_source_unless_it_changes_nothing() {
+    let on =
+        "voters_return initial_snapshot uniform_json feed_history fair_key_limits packed_keys".split(' ');
+    for (name, today) in on.map(|name| (name, true)).chain([("client_routes", false)]) {
+        for value in [true, false] {
+            let (text, variable) = (value.to_string(), format!("RAFT_{}", name.to_uppercase()));
+            let command = settings::command_with_settings(clap::Command::new("node"), DEFINITIONS);
+            let option = format!("--{}{}", name.replace('_', "-"), if value { "" } else { "=false" });
+            let parsed = Sources::from_matches(&command.get_matches_from(["node", &option]), DEFINITIONS);
+            for result in [
+                load(&format!("{SMALLEST}\n{name} = {value}"), &[], &[]),
+                load(SMALLEST, &[(&variable, &text)], &[]),
+                load(SMALLEST, &[], &[(name, &parsed.flags[name])]),
+            ] {
+                match result {
+                    Ok(settings) => assert!(value == today && settings.raft == Config::default(), "{name}"),
+                    Err(error) => {
+                        assert!(value != today && error.problems.len() == 1, "{error}");
+                        assert!(error.problems[0].starts_with(&format!("{name} is always {today}")));
+                    }
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_switch_needs_no_value() {
+    let command = settings::command_with_settings(clap::Command::new("node"), DEFINITIONS);
+    let matches = command.get_matches_from(["node", "--join", "--self-repair", "--log-archive", "--drill"]);
+    assert_eq!(Vec::from_iter(Sources::from_matches(&matches, DEFINITIONS).flags.into_values()), ["true"; 4]);
+}
+
+#[test]
+#[should_panic = "the framework uses the name `drill`"]
+fn a_program_can_not_take_a_name_of_the_framework() {
+    let own = [Definition::new("drill", "false", "Whether the tool drills.")];
+    let _ = Sources::default().read(&[DEFINITIONS, &own].concat());
+}
+
+#[test]
 fn automatic_http_workers_leave_one_core_to_raft() {
     let cores = std::thread::available_parallelism().unwrap().get();
     for auto in ["auto", " Auto\r", "\"auto\""] {

@@ -96,7 +96,6 @@ pub(super) struct Machine {
     pub(super) self_repair: bool,
     pub(super) voters: u64,
     pub(super) voter_timeout: Duration,
-    pub(super) voters_return: bool,
     pub(super) append_entries_max: u64,
     pub(super) restore: Option<PathBuf>,
 }
@@ -148,7 +147,6 @@ impl Machine {
         (config.snapshot_entries, config.trailing_entries) = (60, 20);
         (config.self_repair, config.append_entries_max) = (self.self_repair, self.append_entries_max);
         (config.voters, config.voter_timeout) = (self.voters, self.voter_timeout);
-        config.voters_return = self.voters_return;
         let (inbox, process) = if is_sharded {
             let groups = Groups::new(self.id, self.members.clone(), self.clone(), self.tasks.clone());
             let builder = ShardedNode::builder(&groups, self.clone()).config(config).joins(self.join);

@@ -73,7 +73,6 @@ impl Site {
             self_repair: false,
             voters: 0,
             voter_timeout: Duration::from_secs(20),
-            voters_return: false,
             append_entries_max: raft_actor::Config::default().append_entries_max,
             restore: None,
         };

@@ -49,7 +49,7 @@ impl Site {
 }
 
 #[test]
-fn a_spare_replaces_a_dead_voter_in_one_change_and_that_voter_returns_as_a_spare() {
+fn a_spare_replaces_a_dead_voter_in_one_change() {
     plain_and_sharded(&ALL, async |site| {
         site.want_voters(3).await;
         site.move_leader_to(1).await;
@@ -73,21 +73,13 @@ fn a_spare_replaces_a_dead_voter_in_one_change_and_that_voter_returns_as_a_spare
         assert!(sizes.len() >= 2 && sizes.iter().all(|size| *size == 3), "{sizes:?}");
         assert_eq!(actions[0], "replaces node 3 with node 4, because it has been silent for 20 s");
         site.await_data_on([1, 2, 4]).await;
-        site.start(&[3]).await;
-        site.assert_serve(&[1, 2, 3, 4]).await;
-        assert_eq!(site.voters().await, [1, 2, 4]);
-        site.stop(&[1]);
-        site.sleep(25_000).await;
-        assert_eq!(site.voters().await, [2, 3, 4]);
-        site.await_data_on([2, 3, 4]).await;
-        site.assert_serve(&[2, 3, 4]).await;
+        site.assert_serve(&[1, 2, 4]).await;
     });
 }
 
 #[test]
-fn with_voters_return_a_replaced_voter_gets_its_vote_and_its_data_back() {
+fn a_replaced_voter_gets_its_vote_and_its_data_back() {
     plain_and_sharded(&ALL, async |site| {
-        (1..=MACHINES).for_each(|id| site.machine(id).voters_return = true);
         site.want_voters(3).await;
         site.ask_to_join(4, 2).await.unwrap();
         for has_lost_disk in [false, true] {

@@ -1,4 +1,4 @@
-//! The limits for idempotency keys with `fair_key_limits`, with and without shards.
+//! The limits for idempotency keys, with and without shards.
 
 use std::{cell::Cell, time::Duration};
 
@@ -22,7 +22,7 @@ type Written = Result<(SessionOutput<Result<(), String>>, Option<Duration>), Wri
 
 fn configure(config: &mut Config) {
     *config = Config::default();
-    (config.fair_key_limits, config.idempotency_keys_max) = (true, Some(128));
+    config.idempotency_keys_max = Some(128);
     config.idempotency_key_lifetime = Some(Duration::from_secs(60));
 }
 

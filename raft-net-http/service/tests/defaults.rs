@@ -1,8 +1,8 @@
-//! The recommended defaults. The package `docs` runs programs that read their settings with them.
+//! What a service does unless its program or its operator asks for something else.
 
 use std::fs::File;
 
-use raft_service::{Consistency, Defaults, Service};
+use raft_service::{Consistency, Service};
 
 use crate::support::{Counters, FRAMEWORKS, Single, connect, exchange, settings, try_settings};
 
@@ -17,7 +17,7 @@ async fn the_client_routes_are_closed_until_the_program_opens_them() {
     ];
     for ((open, expected), framework) in cases.into_iter().zip(FRAMEWORKS.into_iter().cycle()) {
         let directory = tempfile::tempdir().unwrap();
-        let builder = Service::builder(Counters::default()).defaults(Defaults::V2);
+        let builder = Service::builder(Counters::default());
         let raft = open(builder.settings(settings(directory.path(), &[])).start().await.unwrap());
         tokio::spawn(framework.serve(raft.clone()));
         let post = |(path, body): (&str, &str)| {
@@ -53,11 +53,15 @@ fn only_a_trial_creates_itself() {
         try_settings(directory.path(), &[&[("join", "auto")], flags].concat()).unwrap().join
     };
     let three = ("members", "1=127.0.0.1:1,2=127.0.0.1:2,3=127.0.0.1:3");
-    assert!(!joins(&[]) && !joins(&[("address", "localhost:1")]) && !joins(&[("address", "[::1]:1")]));
+    assert!(joins(&[]) && joins(&[("address", "localhost:1")]) && joins(&[("address", "[::1]:1")]));
     assert!(!joins(&[("members", "1=node1:1"), ("drill", "true")]));
     assert!(try_settings(directory.path(), &[("join", "auto"), ("drill", "true"), three]).is_err());
     assert!(joins(&[three]));
-    assert!(joins(&[("members", "2=127.0.0.1:2")]));
-    assert!(joins(&[("members", "1=node1:1")]));
-    assert!(joins(&[("address", "0.0.0.0:1"), ("members", "1=127.0.0.1:1")]));
+}
+
+#[test]
+#[should_panic = "with_client_routes"]
+fn a_default_for_a_removed_setting_names_the_upgrade_step() {
+    let builder = Service::builder(Counters::default()).default_setting("packed_keys", "true");
+    let _ = builder.default_setting("client_routes", "true");
 }

@@ -18,10 +18,6 @@ const JSON: &str = "content-type: application/json";
 const ADD: &str = r#"{"type":"Add","key":"a","amount":1}"#;
 const WRITE: &str = "POST /raft/v1/write";
 
-/// Those of `Defaults::V2`, which do not apply to the settings of a test.
-const RECOMMENDED: [(&str, &str); 3] =
-    [("uniform_json", "true"), ("upload_bytes_max", "64MiB"), ("feed_history", "true")];
-
 async fn once(
     raft: Service<Counters>,
     key: IdempotencyKey,

@@ -69,10 +69,12 @@ pub(crate) fn try_settings(data: &Path, flags: &[(&str, &str)]) -> Result<Settin
     let (members, data) = (format!("1={address}"), data.display().to_string());
     let defaults = [("node_id", "1"), ("address", &address), ("members", &members), ("data", &data)];
     let patient = [("request_timeout_ms", "60000")];
+    let creates_cluster = flags.iter().all(|(name, _)| *name != "join");
     let flags = defaults.iter().chain(&patient).chain(flags);
     let flags = flags.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     let mut values = Sources { flags, ..Sources::default() }.read(DEFINITIONS).unwrap();
-    let settings = Settings::read(&mut values);
+    let mut settings = Settings::read(&mut values);
+    settings.join &= !creates_cluster;
     values.finish().map(|()| settings).map_err(|error| error.to_string())
 }
 
@@ -103,7 +105,7 @@ impl Single {
         let settings = settings(directory.path(), flags);
         let address = settings.address.clone();
         let raft = Service::builder(Counters::default()).settings(settings).start().await.unwrap();
-        Single { raft, address, _directory: directory }
+        Single { raft: raft.with_client_routes(), address, _directory: directory }
     }
 
     pub(crate) async fn serving(framework: Framework, flags: &[(&str, &str)]) -> Single {

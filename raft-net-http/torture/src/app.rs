@@ -129,7 +129,10 @@ async fn serve_one_group<S: 'static, M: Queries<Command = Command, Output = Valu
     if let Some(login) = login() {
         raft = raft.with_login(login).with_write_requests(unchanged).with_query_requests(unchanged);
     }
-    raft.with_queries().serve(move |app| _ = app.route("/events/{key}", web::get().to(events))).await
+    raft.with_client_routes()
+        .with_queries()
+        .serve(move |app| _ = app.route("/events/{key}", web::get().to(events)))
+        .await
 }
 
 async fn serve_shards() -> ExitCode {
@@ -143,7 +146,7 @@ async fn serve_shards() -> ExitCode {
     if let Some(login) = login() {
         raft = raft.with_login(login).with_write_requests(unchanged).with_query_requests(unchanged);
     }
-    raft.serve(move |app| _ = app.route("/events/{key}", web::get().to(events))).await
+    raft.with_client_routes().serve(move |app| _ = app.route("/events/{key}", web::get().to(events))).await
 }
 
 /// A token is `USER.NUMBER`. All requests without one belong to one user.

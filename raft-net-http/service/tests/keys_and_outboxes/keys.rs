@@ -1,12 +1,6 @@
 //! The header `Idempotency-Key`.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::time::Duration;
 
 use super::{FORMS, Form, Site, machine::Command};
 use crate::{
@@ -141,23 +135,4 @@ fn a_shard_at_its_limit_leaves_room_in_the_others() {
     let shard = |account: &str| raft_actor::shards::shard_of(account.as_bytes(), 4);
     let other = ["a", "b", "c", "d"].into_iter().find(|it| shard(it) != shard("tea")).unwrap();
     assert!((120..130).all(|key| is_applied(other, key)));
-}
-
-#[test]
-fn the_store_converts_its_keys_in_both_directions() {
-    let packs = Arc::new(AtomicBool::new(false));
-    let setting = packs.clone();
-    let mut site = Site::start(Form::Store, move |it| {
-        // Without a log to replay, only the database has the keys.
-        (it.raft.snapshot_entries, it.raft.trailing_entries) = (1, 0);
-        it.raft.packed_keys = setting.load(Ordering::Relaxed);
-    });
-    for round in 1..=4 {
-        for key in 1..=round {
-            assert_eq!(site.pay(1 + key % 3, "anna", &key.to_string(), "tea", 1).body, key.to_string());
-        }
-        packs.store(round != 3, Ordering::Relaxed);
-        (1..=3).for_each(|node| site.cluster.kill(node));
-        (1..=3).for_each(|node| site.cluster.restart(node));
-    }
 }

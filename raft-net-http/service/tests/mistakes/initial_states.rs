@@ -10,10 +10,8 @@ use raft_service::{
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
-use super::{await_notice, serving};
+use super::await_notice;
 use crate::support::settings;
-
-const STORED: (&str, &str) = ("initial_snapshot", "true");
 
 /// A command sells the next free seat to a buyer. Both commands and queries return the buyer's seat.
 #[derive(Serialize, Deserialize)]
@@ -63,13 +61,6 @@ fn office<const FIRST: u8>(data: &Path, flags: &[(&str, &str)]) -> ServiceBuilde
     Service::builder(Office::default()).settings(settings(data, flags))
 }
 
-/// Makes the next start look like that of a new build.
-fn change_build(data: &Path) {
-    let mut bytes = fs::read(data.join(".initial-state")).unwrap();
-    bytes[1] ^= 1;
-    fs::write(data.join(".initial-state"), bytes).unwrap();
-}
-
 async fn await_compaction(node: &dyn AnyNode) {
     let compacted = async {
         while node.status().await.first_index.0 < 2 {
@@ -80,82 +71,60 @@ async fn await_compaction(node: &dyn AnyNode) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_check_sees_the_order_of_a_list_but_not_that_of_a_set_and_its_notice_is_true() {
+async fn the_check_sees_the_order_of_a_list_but_not_that_of_a_set() {
     let data = tempfile::tempdir().unwrap();
     for _ in 0..2 {
         let raft = office::<0>(data.path(), &[]).start().await.unwrap();
-        raft.write("ada".into()).await.unwrap();
-        raft.node().shutdown().await;
-        change_build(data.path());
-    }
-    // The upgrade that turns the setting on must not store the wrong state.
-    let refusal = office::<5>(data.path(), &[STORED]).start().await.err().unwrap().to_string();
-    assert!(refusal.contains("list in another order") && refusal.contains("raftctl purge"), "{refusal}");
-    change_build(data.path());
-    let same_build = |flags| {
-        let builder = Service::builder(Office::<0> { free: vec![1, 2], ..Office::default() });
-        builder.settings(settings(data.path(), flags)).start()
-    };
-    assert!(same_build(&[STORED]).await.err().unwrap().to_string().contains("`free"));
-    let raft = same_build(&[]).await.unwrap();
-    serving(raft, |_| {}, |address| await_notice(address, "can get other results")).await;
-}
-
-/// Release 0.1.5 starts a program that collects such a list from a hash set.
-#[tokio::test(flavor = "multi_thread")]
-async fn without_a_stored_initial_state_another_order_is_only_a_notice() {
-    let data = tempfile::tempdir().unwrap();
-    let raft = office::<0>(data.path(), &[]).start().await.unwrap();
-    raft.write("ada".into()).await.unwrap();
-    raft.node().shutdown().await;
-    change_build(data.path());
-    let raft = office::<5>(data.path(), &[]).start().await.unwrap();
-    serving(raft, |_| {}, |address| await_notice(address, "list in another order")).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn no_build_and_no_new_machine_changes_the_stored_state_of_a_new_or_an_older_cluster() {
-    for first_flags in [&[STORED][..], &[]] {
-        let (data, empty) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let raft = office::<0>(data.path(), first_flags).start().await.unwrap();
         raft.read(|_| ()).await.unwrap();
-        raft.node().snapshot().await.unwrap();
-        assert_eq!(raft.node().status().await.first_index.0, 1, "a log without commands stays whole");
         raft.node().shutdown().await;
-        fs::remove_dir_all(data.path()).unwrap();
+    }
+    // No snapshot has the initial state yet.
+    let refusal = office::<5>(data.path(), &[]).start().await.err().unwrap().to_string();
+    assert!(refusal.contains("list in another order") && refusal.contains("raftctl purge"), "{refusal}");
+    let builder = Service::builder(Office::<0> { free: vec![1, 2], ..Office::default() });
+    let refusal = builder.settings(settings(data.path(), &[])).start().await.err().unwrap();
+    assert!(refusal.to_string().contains("`free"), "{refusal}");
+}
 
-        let raft = office::<0>(data.path(), first_flags).start().await.unwrap();
-        assert_eq!(raft.write("ada".into()).await.unwrap(), Some(0));
-        raft.node().shutdown().await;
-        let raft = office::<0>(data.path(), &[STORED]).start().await.unwrap();
-        await_compaction(raft.node()).await;
-        raft.node().shutdown().await;
-        let mut lines = Vec::new();
-        Service::builder(Office::<5>::default())
-            .run_offline(&["replay", data.path().to_str().unwrap()], &mut lines)
-            .unwrap();
-        assert!(str::from_utf8(&lines).unwrap().contains(r#""command":"ada","output":0"#));
+#[tokio::test(flavor = "multi_thread")]
+async fn no_build_and_no_new_machine_changes_the_stored_state() {
+    let (data, empty) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let raft = office::<0>(data.path(), &[]).start().await.unwrap();
+    raft.read(|_| ()).await.unwrap();
+    raft.node().snapshot().await.unwrap();
+    assert_eq!(raft.node().status().await.first_index.0, 1, "a log without commands stays whole");
+    raft.node().shutdown().await;
+    fs::remove_dir_all(data.path()).unwrap();
 
-        let raft = office::<5>(data.path(), &[STORED]).start().await.unwrap();
-        let members = format!("1={}", raft.settings().address);
-        let flags = [STORED, ("node_id", "2"), ("join", "true"), ("members", &members)];
-        let new = office::<5>(empty.path(), &flags).storage(MemoryLog::default()).start().await.unwrap();
-        let servers = [&raft, &new].map(|it| tokio::spawn(it.clone().serve(|_| {})));
-        assert_eq!(raft.write("bob".into()).await.unwrap(), Some(1));
-        raft.node().add_learner(new.settings().node_id, new.settings().address.clone()).await.unwrap();
-        assert_eq!(new.read(|it| it.sold.clone()).await.unwrap(), [("ada".into(), 0), ("bob".into(), 1)]);
-        await_notice(&raft.settings().address, "Snapshots keep the earlier value");
-        for (node, server) in [raft, new].iter().zip(servers) {
-            node.node().shutdown().await;
-            server.await.unwrap();
-        }
+    let raft = office::<0>(data.path(), &[]).start().await.unwrap();
+    assert_eq!(raft.write("ada".into()).await.unwrap(), Some(0));
+    await_compaction(raft.node()).await;
+    raft.node().shutdown().await;
+    let mut lines = Vec::new();
+    Service::builder(Office::<5>::default())
+        .run_offline(&["replay", data.path().to_str().unwrap()], &mut lines)
+        .unwrap();
+    assert!(str::from_utf8(&lines).unwrap().contains(r#""command":"ada","output":0"#));
+
+    let raft = office::<5>(data.path(), &[]).start().await.unwrap();
+    let members = format!("1={}", raft.settings().address);
+    let flags = [("node_id", "2"), ("join", "true"), ("members", &members)];
+    let new = office::<5>(empty.path(), &flags).storage(MemoryLog::default()).start().await.unwrap();
+    let servers = [&raft, &new].map(|it| tokio::spawn(it.clone().serve(|_| {})));
+    assert_eq!(raft.write("bob".into()).await.unwrap(), Some(1));
+    raft.node().add_learner(new.settings().node_id, new.settings().address.clone()).await.unwrap();
+    assert_eq!(new.read(|it| it.sold.clone()).await.unwrap(), [("ada".into(), 0), ("bob".into(), 1)]);
+    await_notice(&raft.settings().address, "Snapshots keep the earlier value");
+    for (node, server) in [raft, new].iter().zip(servers) {
+        node.node().shutdown().await;
+        server.await.unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shards_keep_their_initial_state_also_without_a_command() {
     let data = tempfile::tempdir().unwrap();
-    let (settings, buyers) = (settings(data.path(), &[STORED]), (0..8).map(|it| format!("buyer {it}")));
+    let (settings, buyers) = (settings(data.path(), &[]), (0..8).map(|it| format!("buyer {it}")));
     let builder = ShardedService::<Office<0>>::builder().shards(4).initial_groups(2);
     let raft = builder.settings(settings.clone()).start().await.unwrap();
     for buyer in buyers.clone() {

@@ -72,10 +72,7 @@ async fn format_3_has_plain_floats_that_survive_such_a_tool() {
     let empty = empty_backup(&folder).await;
     empty().into_memory(folder.path("memory"), Any(account.clone())).unwrap();
     let program = || Service::builder(Any(Account::default()));
-    let lines =
-        program().defaults(raft_service::Defaults::V2).run(&["export", &folder.path("memory")]).unwrap();
-    assert_eq!(lines, program().run(&["export", &folder.path("memory"), "--plain-floats"]).unwrap());
-    assert!(program().run(&["export", &folder.path("memory")]).unwrap().contains(r#""zoom":{"$float":"2"}"#));
+    let lines = program().run(&["export", &folder.path("memory")]).unwrap();
     let fixture = include_str!("floats-3.jsonl");
     assert!(lines.lines().skip(1).eq(fixture.lines().skip(1)), "\n{lines}");
     let again = folder.import(program(), fixture.replace(".0", ""), "a").unwrap();

@@ -206,7 +206,7 @@ async fn the_backup_of_a_cluster_with_the_same_settings_is_refused() {
 #[tokio::test]
 async fn a_young_store_is_replayed_without_its_first_entry() {
     let folder = Folder::new();
-    let raft = folder.start(store::builder::<Disk>(), "data", &[("initial_snapshot", "true")]).await;
+    let raft = folder.start(store::builder::<Disk>(), "data", &[]).await;
     for command in [open("vase", LONG), bid("vase", "a", 100), bid("vase", "b", 200)] {
         raft.write(command).await.unwrap();
     }

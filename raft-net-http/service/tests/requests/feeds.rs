@@ -37,7 +37,7 @@ async fn a_stream_says_behind_only_to_the_reader_of_another_cluster() {
         let (directory, mut ids) = (tempfile::tempdir().unwrap(), Vec::<String>::new());
         // The clusters have the same id, members and numbers.
         for (data, expected) in [("old", "data: \"5\""), ("old", "data: \"5\""), ("new", "event: behind")] {
-            let settings = settings(&directory.path().join(data), &RECOMMENDED);
+            let settings = settings(&directory.path().join(data), &[]);
             let address = settings.address.clone();
             let raft = Service::builder(Board::default()).settings(settings).start().await.unwrap();
             await_disk(raft.node()).await;

@@ -57,7 +57,7 @@ async fn the_error_names_a_form_that_no_route_reads() {
         ("a: b", b"<add/>", "XML"),
     ];
     for framework in FRAMEWORKS {
-        let node = start(framework, &RECOMMENDED).await;
+        let node = start(framework, &[]).await;
         for (request, kind) in
             [(WRITE, JSON), ("POST /once", JSON), (WRITE, "content-type: application/jsonl")]
         {
@@ -81,23 +81,17 @@ async fn the_error_names_a_form_that_no_route_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_the_setting_strict_json_reads_and_fails_like_the_client_routes() {
+async fn strict_json_reads_and_fails_like_the_client_routes() {
     let (marked, float) = (format!("\u{feff}{ADD}"), ADD.replace('1', "1.0"));
     for framework in FRAMEWORKS {
-        for is_uniform in [true, false] {
-            let node =
-                start(framework, &[("uniform_json", &is_uniform.to_string()), ("body_bytes_max", "99")])
-                    .await;
-            for (key, body) in
-                [&marked, &float, &"1".repeat(100), &ADD.replace("key", "kay")].iter().enumerate()
-            {
-                let send = |request| node.send(request, &[JSON, &format!("idempotency-key: {key}")], body);
-                let (ours, own) = (send(WRITE), send("POST /once"));
-                match is_uniform {
-                    true if key < 2 => assert_eq!([ours.status, own.status], [200; 2], "{own:?}"),
-                    true => assert_eq!((own.status, own.json()), (ours.status, ours.json())),
-                    false => assert!(own.status >= 400 && (key > 0 || own.body.contains("byte order mark"))),
-                }
+        let node = start(framework, &[("body_bytes_max", "99")]).await;
+        for (key, body) in [&marked, &float, &"1".repeat(100), &ADD.replace("key", "kay")].iter().enumerate()
+        {
+            let send = |request| node.send(request, &[JSON, &format!("idempotency-key: {key}")], body);
+            let (ours, own) = (send(WRITE), send("POST /once"));
+            match key < 2 {
+                true => assert_eq!([ours.status, own.status], [200; 2], "{own:?}"),
+                false => assert_eq!((own.status, own.json()), (ours.status, ours.json())),
             }
         }
     }
@@ -105,7 +99,7 @@ async fn with_the_setting_strict_json_reads_and_fails_like_the_client_routes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_body_that_stalls_gets_a_json_error() {
-    let nodes = [start(Framework::Actix, &RECOMMENDED).await, start(Framework::Axum, &RECOMMENDED).await];
+    let nodes = [start(Framework::Actix, &[]).await, start(Framework::Axum, &[]).await];
     let streams = nodes.each_ref().map(|node| {
         let mut stream = connect(&node.address);
         stream.write_all((head("POST /hold", &["content-length: 9"]) + "[").as_bytes()).unwrap();
