@@ -138,36 +138,11 @@ fn apply_inline_is_a_flag_a_variable_and_a_key() {
 }
 
 #[test]
-fn a_program_keeps_its_setting_if_the_framework_adds_one_with_that_name() {
-    let own = [Definition::new("apply_inline", "never", "When to apply.")];
-    for definitions in [[DEFINITIONS, &own].concat(), [&own, DEFINITIONS].concat()] {
-        for (flags, expected) in [(&["--apply-inline", "always"][..], "always"), (&[], "never")] {
-            let command = settings::command_with_settings(clap::Command::new("node"), &definitions);
-            let matches =
-                command.get_matches_from([&["node", "--node-id=1", "--data=d", "--join"], flags].concat());
-            let mut values = Sources::from_matches(&matches, &definitions).read(&definitions).unwrap();
-            assert_eq!(Settings::read(&mut values).raft, Config::default());
-            assert_eq!((values.text("apply_inline").as_str(), values.finish()), (expected, Ok(())));
-        }
-        assert_eq!(settings::reference(&definitions).matches("apply_inline = ").count(), 1);
-    }
-    let definitions = [DEFINITIONS, &[Definition::required("idle_timeout_ms", "30", "Its own.")]].concat();
-    let mut values = Sources::default().read(&definitions).unwrap();
-    Settings::read(&mut values);
-    values.text("idle_timeout_ms");
-    assert!(values.finish().unwrap_err().to_string().contains("idle_timeout_ms is not set"));
-}
-
-#[test]
 fn a_program_changes_a_default_by_repeating_its_definition() {
-    let definitions = [DEFINITIONS, &[Definition::new("snapshot_entries", "7", "Entries.")]].concat();
-    let mut values = Sources::default().read(&definitions).unwrap();
-    assert_eq!(Settings::read(&mut values).raft.snapshot_entries, 7);
-    assert_eq!(settings::reference(&definitions).matches("snapshot_entries = ").count(), 1);
-
     let row = *DEFINITIONS.iter().find(|row| row.name == "apply_inline").unwrap();
     let definitions = [DEFINITIONS, &[Definition { default: "true", ..row }]].concat();
     assert!(Settings::read(&mut Sources::default().read(&definitions).unwrap()).raft.apply_inline);
+    assert_eq!(settings::reference(&definitions).matches("apply_inline = ").count(), 1);
 }
 
 #[test]

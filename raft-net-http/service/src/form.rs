@@ -1,7 +1,7 @@
 //! Keeps a program with a store from the data of one without, and the other way round.
 //!
 //! Both have the same log, and a node can lose its database. So the file `HAS-STORE` records that the data
-//! directory is that of a store. For one of release 0.1.3, its other files decide.
+//! directory is that of a store.
 
 use std::{error::Error, path::Path, sync::Arc};
 
@@ -9,8 +9,10 @@ use raft_net_http::Settings;
 use raft_storage_file::{
     FileLog,
     disk::{Disk, RealDisk},
-    internal::{inspect::inspect, is_foreign},
+    internal::inspect::inspect,
 };
+
+use crate::old_data::is_unmarked_store;
 
 const MARKER: &str = "HAS-STORE";
 
@@ -36,9 +38,7 @@ pub(crate) fn check(settings: &Settings, has_store: bool) -> Result<(), Box<dyn 
 
 /// Returns whether the directory of a stopped node is that of a store. In doubt, it is what the program has.
 pub(crate) fn is_store(data: &Path, has_store: bool) -> bool {
-    // A store that refuses a snapshot can leave an empty database behind.
-    let has_database = || data.join("store/state.redb").exists() && !has_full_snapshot(data);
-    data.join(MARKER).exists() || if has_store { had_store(data) } else { has_database() }
+    data.join(MARKER).exists() || is_unmarked_store(data, has_store)
 }
 
 /// Called after a store has started in this directory.
@@ -49,25 +49,8 @@ pub(crate) fn record_store(data: &Path) {
     }
 }
 
-fn had_store(data: &Path) -> bool {
-    let store = data.join("store");
-    let has_files = RealDisk.list(&store).is_ok_and(|names| !names.iter().all(|it| is_foreign(it)));
-    has_files || RealDisk.mark(&store) == Some(1) || snapshot_sizes(data).contains(&0)
-}
-
 fn has_entries(data: &Path) -> bool {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let logs = inspect(&disk, &data.join("raft")).unwrap_or_default().logs;
     logs.iter().any(|log| log.content.is_none_or(|it| it.last.index > it.purged.index))
-}
-
-fn has_full_snapshot(data: &Path) -> bool {
-    snapshot_sizes(data).iter().any(|bytes| *bytes > 0)
-}
-
-/// The snapshot of a database usually has no state.
-fn snapshot_sizes(data: &Path) -> Vec<u64> {
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let snapshots = inspect(&disk, &data.join("snapshots")).unwrap_or_default().snapshots;
-    snapshots.iter().filter(|it| it.last.is_some()).map(|it| it.size_bytes).collect()
 }

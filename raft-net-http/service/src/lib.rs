@@ -20,6 +20,7 @@ mod logging;
 mod login;
 mod malformed_header;
 mod offline;
+mod old_data;
 #[cfg(feature = "openapi")]
 mod openapi;
 mod parts;

@@ -121,8 +121,6 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// the output of another. A retry has the same method, path and query, and the same body or command.
     /// A key protects one write, so a second command of one request and user fails.
     ///
-    /// The first key needs release 0.1.4 on every member, and ends downgrades to earlier ones.
-    ///
     /// # Errors
     ///
     /// The same as [`Service::write`], but the client may always retry. Also `KeyReused` for another request
