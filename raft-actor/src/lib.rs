@@ -59,8 +59,8 @@ pub mod shards;
 pub mod internal;
 mod offline;
 
-// For old releases.
-mod compat;
+// For the data of earlier releases.
+mod old_data;
 
 // For actix users.
 #[cfg(feature = "actix")]

@@ -10,13 +10,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use self::encoding::Uncompared;
 use crate::{
-    compat::membership::promotion::Uncompared,
     extensions::Extensions,
     types::{LogIndex, NodeId},
 };
 
+mod binary;
 pub(crate) mod decision;
+mod encoding;
 mod joining;
 pub(crate) mod plan;
 mod promotion;

@@ -638,10 +638,11 @@ impl<S: BatchStateMachine> Node<S> {
     /// After [`ChangeError::Unknown`], the members may have been changed, or may still be changed later.
     /// After any other error, nothing was changed, and the error says why.
     pub async fn change_membership(&self, change: MembershipChange) -> Result<LogId, ChangeError> {
-        if change.requested_promotions().next().is_some() {
-            return self.change_with_promotions(change).await;
+        let (reply, outcome) = oneshot::channel();
+        if self.0.consensus.send_or_return(ToConsensus::ChangeMembership { change, reply }).is_err() {
+            return Err(ChangeError::Stopped);
         }
-        self.submit_change(change).await
+        outcome.await.unwrap_or(Err(ChangeError::Unknown))
     }
 
     /// Skips the command at `index`, on which the state machine has failed, and returns the entry with this
@@ -659,14 +660,6 @@ impl<S: BatchStateMachine> Node<S> {
     pub async fn skip_command(&self, index: LogIndex) -> Result<LogId, ChangeError> {
         let (reply, outcome) = oneshot::channel();
         if self.0.consensus.send_or_return(ToConsensus::SkipCommand { index, reply }).is_err() {
-            return Err(ChangeError::Stopped);
-        }
-        outcome.await.unwrap_or(Err(ChangeError::Unknown))
-    }
-
-    pub(crate) async fn submit_change(&self, change: MembershipChange) -> Result<LogId, ChangeError> {
-        let (reply, outcome) = oneshot::channel();
-        if self.0.consensus.send_or_return(ToConsensus::ChangeMembership { change, reply }).is_err() {
             return Err(ChangeError::Stopped);
         }
         outcome.await.unwrap_or(Err(ChangeError::Unknown))

@@ -466,8 +466,8 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
         head.parts().1.and(S::application_part(command))
     }
 
-    fn built_in_format(command: &[u8]) -> u8 {
-        BuiltIn::format_of(command)
+    fn is_built_in(command: &[u8]) -> bool {
+        BuiltIn::begins(command)
     }
 
     fn sync(&mut self) -> Result<(), StateMachineError> {

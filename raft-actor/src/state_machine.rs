@@ -5,9 +5,10 @@ use std::io;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+use self::restore_probe::MissingRestore;
 use crate::{
-    compat::state_machine::{Layout, restore_probe::MissingRestore},
     entry::SnapshotView,
+    old_data::state_machine::Layout,
     types::{ClusterTime, LogId},
 };
 
@@ -25,6 +26,7 @@ mod machine_type;
 pub(crate) mod message_pack;
 pub(crate) mod named_outbox;
 pub(crate) mod records;
+mod restore_probe;
 mod serde_machine;
 
 pub(crate) use allowance::Allowance;
@@ -409,7 +411,7 @@ pub trait StateMachine: Send + 'static {
         Self::OUTBOXES.iter().filter(|it| it.name == name).for_each(|it| (it.acknowledge)(self, number));
     }
 
-    // The other members serve the programs and the data of old releases.
+    // The other members serve the data of earlier releases.
 
     /// Adjusts the state when a new cluster [starts from a backup](crate::node::NodeBuilder::restore).
     /// Default: does nothing.

@@ -220,11 +220,11 @@ fn modules_import_only_what_their_layer_allows() {
     let known: BTreeSet<&str> = LAYERS.iter().flat_map(|layer| layer.modules).copied().collect();
     for (path, source) in files(&[".rs"]) {
         let Some(module) = path.strip_prefix("raft-actor/src/") else { continue };
-        // A module in `compat` belongs to the layer of the module with the same name.
-        let (module, source) = (module.trim_start_matches("compat/"), source.replace("compat::", ""));
+        // A module in `old_data` belongs to the layer of the module with the same name.
+        let (module, source) = (module.trim_start_matches("old_data/"), source.replace("old_data::", ""));
         let module = module.split('/').next().unwrap_or_default().trim_end_matches(".rs");
         let Some(layer) = LAYERS.iter().find(|layer| layer.modules.contains(&module)) else {
-            if !["lib", "compat"].contains(&module) {
+            if !["lib", "old_data"].contains(&module) {
                 errors.push(format!("{path}: add the module `{module}` to a layer in {}", file!()));
             }
             continue;
@@ -244,7 +244,7 @@ fn code_uses_no_forbidden_types_and_functions() {
     let mut errors = Vec::new();
     for (path, source) in files(&[".rs"]) {
         for (folders, words, reason) in FORBIDDEN {
-            if folders.iter().any(|folder| path.replace("compat/", "").starts_with(folder)) {
+            if folders.iter().any(|folder| path.replace("old_data/", "").starts_with(folder)) {
                 let code = code_of(&source);
                 let used = words.iter().filter(|word| contains_word(&code, word));
                 errors.extend(used.map(|word| format!("{path}: `{word}` is forbidden here: {reason}")));

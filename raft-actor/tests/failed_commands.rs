@@ -260,25 +260,6 @@ fn a_group_that_waits_takes_snapshots_and_backups_of_a_large_state_without_a_tur
 }
 
 #[test]
-fn an_older_follower_gets_only_an_error_that_it_can_decode() {
-    simulate(1, async |simulator| {
-        let mut site = Site::new(&simulator, 3);
-        site.cluster.priorities = vec![(NodeId(3), 0)];
-        for node in 1..=3 {
-            site.start(node, FRAGILE).await;
-        }
-        site.ignore_extensions(3);
-        site.cluster.sleep(3).await;
-        site.write(1, Command::Poison(1)).await.unwrap_err();
-        site.cluster.sleep(5).await;
-        let leader = site.leader().await;
-        let refusal = async |node| site.node(node).add_learner(NodeId(4), "node-4").await.unwrap_err();
-        assert!(matches!(refusal(3 - leader).await, ChangeError::FailedCommand { .. }));
-        assert_eq!(refusal(3).await, ChangeError::NotLeader { leader: Some(NodeId(leader)) });
-    });
-}
-
-#[test]
 fn a_command_after_which_next_deadline_panics_is_the_one_that_fails() {
     simulate(1, async |simulator| {
         let site = Site::running(&simulator, FRAGILE).await;
@@ -293,25 +274,18 @@ fn an_alarm_names_the_index_and_the_panic_for_ten_minutes() {
         let site = Site::running(&simulator, FRAGILE).await;
         let index = site.status(site.leader().await).await.last_log_id.index.next();
         site.write(1, Command::Poison(1)).await.unwrap_err();
-        let health = async |old_node| {
+        let health = async || {
             let statuses = join_all((1..=3).map(|node| site.status(node))).await;
-            let evidence = |status: Status| {
-                let (id, mut evidence) = (status.id, Evidence::from(status));
-                evidence.framework_version =
-                    Some(if id.0 == old_node { "0.1.3" } else { "0.1.4" }.to_owned());
-                (id, evidence)
-            };
+            let evidence = |status: Status| (status.id, Evidence::from(status));
             Health::of(&statuses.into_iter().map(evidence).collect())
         };
         site.cluster.sleep(1).await;
-        let now = health(0).await;
+        let now = health().await;
         let (alarm, nodes) = now.alarms.first_key_value().unwrap();
         assert!(alarm.message.contains(&format!("at index {index} (panicked: poison  1)")), "{alarm:?}");
         assert_eq!((now.is_working(), &*alarm.name, nodes.len()), (true, "apply_failed", 1));
         site.cluster.sleep(600).await;
-        assert!(health(0).await.is_healthy());
-        let (alarm, nodes) = health(2).await.alarms.pop_first().unwrap();
-        assert_eq!((&*alarm.name, nodes), ("upgrade_needed", [NodeId(2)].into()));
+        assert!(health().await.is_healthy());
     });
 }
 

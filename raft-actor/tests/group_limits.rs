@@ -13,11 +13,9 @@ use raft_actor::{
     Config, GroupId, Groups, Node, NodeId, Position, Queries, ShardId, Sharded, ShardedNode, SnapshotView,
     StateMachine, StateMachineError,
     entry::SnapshotMeta,
-    message::{Envelope, Message},
     runtime::{Affinity, BlockingWork, BoxFuture, Runtime, Timer, sleep, timeout},
-    shards::{MapChange, MapError},
+    shards::MapChange,
     storage::{Findings, Scrubber, StorageError},
-    transport::Inbox,
     types::Time,
 };
 use raft_actor_testkit::{MemoryGroupStorage, MemoryLog, MemorySnapshots, Network, SimNode, SimRuntime};
@@ -417,41 +415,8 @@ fn a_cluster_can_have_1024_groups_and_fewer_shards() {
     });
 }
 
-/// Like release 9cbe1214, this node can't decode the request for its release.
-struct LastRelease(Arc<dyn Inbox>);
-
-impl Inbox for LastRelease {
-    fn deliver(&self, mut batch: Vec<Envelope>) {
-        for envelope in &mut batch {
-            if let Message::ShardRequest(request) = &mut envelope.message {
-                request.body = [&request.body[..4], &[127]].concat().into();
-            }
-        }
-        self.0.deliver(batch);
-    }
-}
-
 #[test]
-fn group_257_joins_only_after_all_nodes_are_upgraded() {
-    simulate(9, async |simulator| {
-        let network = network(&simulator);
-        let [new, old] = [1, 2].map(|id| Process::new(&simulator, &network, id, 2));
-        let node = new.start_sharded(&MemoryGroupStorage::new(), 256).await;
-        old.start_sharded(&MemoryGroupStorage::new(), 256).await;
-        network.attach(NodeId(2), Arc::new(LastRelease(old.groups.inbox())));
-        new.await_leaders(1).await;
-        let join = MapChange::Join { group: GroupId(257), members: [].into() };
-        let reason = "node 2 supports at most 256 groups; upgrade it first".to_owned();
-        assert_eq!(node.change(join.clone()).await, Err(MapError::Refused(reason)));
-        assert_eq!(node.map().await.unwrap().groups.len(), 256);
-        network.attach(NodeId(2), old.groups.inbox());
-        node.change(join).await.unwrap();
-        assert_eq!(node.map().await.unwrap().groups.len(), 257);
-    });
-}
-
-#[test]
-fn group_257_does_not_join_while_a_node_is_down() {
+fn group_257_joins_while_a_node_is_down() {
     simulate(10, async |simulator| {
         let network = network(&simulator);
         let processes = [1, 2, 3].map(|id| Process::new(&simulator, &network, id, 3));
@@ -461,9 +426,9 @@ fn group_257_does_not_join_while_a_node_is_down() {
         processes[0].await_leaders(2).await;
         processes[2].groups.shutdown().await;
         network.detach(NodeId(3));
-        let refused = node.change(MapChange::Join { group: GroupId(257), members: [].into() }).await;
-        let reason = "node 3 is down, and may support only 256 groups; start it".to_owned();
-        assert_eq!(refused, Err(MapError::Refused(reason)));
+        processes[0].sleep(3).await;
+        node.change(MapChange::Join { group: GroupId(257), members: [].into() }).await.unwrap();
+        assert_eq!(node.map().await.unwrap().groups.len(), 257);
     });
 }
 

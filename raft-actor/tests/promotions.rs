@@ -1,10 +1,10 @@
 //! Learners that become voters once they have caught up.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use raft_actor::{
     Config, MembershipChange, NodeId,
-    membership::{ChangeError, Member, Membership},
+    membership::{ChangeError, Membership},
 };
 use raft_actor_testkit::Network;
 
@@ -92,14 +92,12 @@ fn add_voter_does_not_report_a_refusal_after_it_has_added_the_learner() {
 }
 
 #[test]
-fn the_last_release_reads_a_pending_promotion_as_a_learner() {
+fn a_pending_promotion_keeps_its_bytes() {
     let change = MembershipChange::new().add_learner(NEW, "b").promote_when_ready(NEW);
     let members = Membership::new([(NodeId(1), "a".to_owned())]).unwrap().apply(&change).unwrap();
     let learner = [4, 1, b'b', 1, 0, 1, 0, 0];
     let stored = [&[3, 1, 1, b'a', 0, 0, 1, 0, 0][..], &learner, &learner, &[0, 1, 0]].concat();
     assert_eq!(postcard::to_allocvec(&members).unwrap(), stored);
-    let released = postcard::take_from_bytes::<(BTreeMap<NodeId, Member>, u64, bool, u32)>(&stored);
-    assert_eq!(released, Ok(((members.members().clone(), 0, true, 0), &[][..])));
     let from_json = serde_json::from_value(serde_json::json!(members)).unwrap();
     for read in [Membership::from_stored(&stored).unwrap(), from_json] {
         assert_eq!((&read, read.pending_promotions()), (&members, &[NEW].into()));
@@ -107,22 +105,20 @@ fn the_last_release_reads_a_pending_promotion_as_a_learner() {
 }
 
 #[test]
-fn earlier_releases_skip_the_record_of_removed_nodes() {
+fn the_record_of_removed_nodes_keeps_its_bytes() {
     let (voter, learner) = ([1, 1, b'a', 0, 0, 1, 0, 0], [4, 1, b'b', 1, 0, 1, 0, 0]);
     let record = [&[1, 12][..], b"removed: 2 3", &[2, 0, 1, 0, 0]].concat();
     let stored = [&[4][..], &record, &voter, &learner, &learner, &[0, 1, 0]].concat();
     let members = Membership::from_stored(&stored).unwrap();
     assert_eq!((members.address(NodeId(1)), members.voters()), (Some("a"), [NodeId(1)].into()));
     assert_eq!(postcard::to_allocvec(&members).unwrap(), stored);
-    let released = postcard::take_from_bytes::<(BTreeMap<NodeId, Member>, u64, bool, u32)>(&stored);
-    assert_eq!(released, Ok(((members.members().clone(), 0, true, 0), &[][..])));
     for read in [serde_json::from_value(serde_json::json!(members)).unwrap(), members] {
         assert_eq!((read.removed(), read.pending_promotions()), (&[2, 3].map(NodeId).into(), &[NEW].into()));
     }
 }
 
 #[test]
-fn earlier_releases_skip_the_record_of_the_plan() {
+fn the_record_of_the_plan_keeps_its_bytes() {
     check_stored_plan(r#"{"size":3,"stand_ins":{"4":1},"successors":{"4":1}}"#);
     check_stored_plan(r#"{"size":3,"stand_ins":{},"successors":{},"lent_data":{"4":1}}"#);
     check_stored_plan(r#"{"size":3,"stand_ins":{"4":1},"successors":{},"overdue":[4]}"#);
@@ -137,8 +133,6 @@ fn check_stored_plan(plan: &str) {
             .concat();
     let members = Membership::from_stored(&stored).unwrap();
     assert_eq!(postcard::to_allocvec(&members).unwrap(), stored);
-    let released = postcard::take_from_bytes::<(BTreeMap<NodeId, Member>, u64, bool, u32)>(&stored);
-    assert_eq!(released, Ok(((members.members().clone(), 0, true, 0), &[][..])));
     assert_eq!(
         (members.address(NodeId(1)), members.removed().len(), members.format_minor()),
         (Some("a"), 1, 3)

@@ -360,7 +360,7 @@ impl Consensus {
             Message::ForwardWritesReply(reply) => clients.forwarding.writes_answered(reply),
             Message::ForwardMembershipChange(forward) => {
                 peers.note_change(from, &forward.change, raft, now);
-                inputs.extend(clients.receive_change(from, forward, raft, peers, now));
+                inputs.extend(clients.receive_change(from, forward, peers, now));
             }
             Message::ForwardMembershipChangeReply(reply) => {
                 clients.forwarding.change_ended(reply.id, reply.result);

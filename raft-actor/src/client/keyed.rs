@@ -6,13 +6,12 @@ use crate::{
     error::{
         SessionError::{TooManyKeys, TooManyKeysOfUser},
         WriteError,
-        wording::Rejection,
     },
     runtime::{SharedRuntime, sleep},
     sessions::{
         SessionOutput,
         built_in::BuiltIn,
-        keys::{Attempts, KeyUse, LoggedKey},
+        keys::{Attempts, KeyUse},
     },
     types::ClusterTime,
 };
@@ -29,13 +28,13 @@ impl Attempts {
     /// Sends the write or the claim that `entry` creates.
     pub(crate) async fn send<O, F: Future<Output = Result<SessionOutput<O>, WriteError>>>(
         self,
-        entry: fn(LoggedKey) -> BuiltIn,
+        entry: fn(KeyUse) -> BuiltIn,
         send: impl Fn(BuiltIn) -> F,
     ) -> Result<KeyedOutput<O>, WriteError> {
         let mut key: KeyUse = self.any_user;
-        let mut output = key.send(|key| send(entry(key))).await?;
+        let mut output = send(entry(key)).await?;
         if let (Some(quiet_user), SessionOutput::Refused(TooManyKeys)) = (self.quiet_user, &output) {
-            match quiet_user.send(|key| send(entry(key))).await? {
+            match send(entry(quiet_user)).await? {
                 SessionOutput::Refused(TooManyKeysOfUser) => {}
                 other => (key, output) = (quiet_user, other),
             }
@@ -43,24 +42,12 @@ impl Attempts {
         if !matches!(output, SessionOutput::Refused(TooManyKeys | TooManyKeysOfUser)) {
             return Ok((output, None));
         }
-        // A release before 0.1.6 does not say how long the key must wait.
+        // This only asks how long the key must wait.
         Ok((output, send(BuiltIn::Forget(key, ClusterTime(0))).await.ok().and_then(|it| it.as_wait())))
     }
 }
 
 impl KeyUse {
-    /// Sends a write or a claim in the newest format that all members of its group can decode.
-    async fn send<O, F: Future<Output = Result<SessionOutput<O>, WriteError>>>(
-        self,
-        send: impl Fn(LoggedKey) -> F,
-    ) -> Result<SessionOutput<O>, WriteError> {
-        match send(LoggedKey::Second(self)).await {
-            Err(WriteError::Rejected { reason }) if Rejection::of(&reason) == Rejection::Undecodable => {}
-            result => return result,
-        }
-        send(LoggedKey::First(self)).await
-    }
-
     /// Frees the key after a retryable output. The log records this decision, so every build replays it.
     ///
     /// A concurrent attempt can free the key first, and a retry can then succeed. So the first entry only

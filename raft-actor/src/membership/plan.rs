@@ -81,7 +81,7 @@ impl MembershipChange {
     /// have no other steps, and changes no member. The number replaces [`Config::voters`](crate::Config) in
     /// this group for good.
     ///
-    /// The leader refuses 0 with `NoVoters`. A leader before 0.1.4 refuses the change with `ZeroNodeId`.
+    /// The leader refuses 0 with `NoVoters`.
     pub fn want_voters(count: u64) -> MembershipChange {
         MembershipChange::with_requested_size(count)
     }

@@ -5,10 +5,10 @@ use std::io;
 use super::restore::{Restoration, Stored};
 use crate::{
     actors::applier::AnyMachine,
-    compat::node::exclude_older_releases,
     entry::{Entries, LogState, LogWrite, SnapshotMeta, TermMap},
     error::StartError,
     membership::Membership,
+    old_data::node::exclude_older_releases,
     runtime::{Runtime, on_worker},
     state_machine::{DatabaseFailure, Records, executable_id, position_in, position_record},
     storage::{LogStorage, SnapshotStorage, StorageError},

@@ -1,13 +1,9 @@
-//! The commands of the framework, for which the released [`SessionCommand`](super::SessionCommand) has no
-//! variant.
-//!
-//! They begin with a tag that older releases can't decode. So no such node ever gives them another meaning,
-//! and the leader keeps them out of the log while one responds.
+//! The commands of the framework, which no client can submit as a [`SessionCommand`](super::SessionCommand).
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::keys::{KeyUse, LoggedKey};
+use super::keys::KeyUse;
 use crate::{
     state_machine::{StateMachineError, encode},
     types::ClusterTime,
@@ -40,29 +36,6 @@ impl BuiltIn {
     #[inline]
     pub(crate) fn begins(bytes: &[u8]) -> bool {
         bytes.first() == Some(&TAG)
-    }
-
-    /// Returns the format that has introduced an encoded command, or 0 if it is not built in.
-    #[inline]
-    pub(crate) fn format_of(bytes: &[u8]) -> u8 {
-        match bytes {
-            [TAG, 4..=u8::MAX, ..] => 2,
-            _ => BuiltIn::begins(bytes).into(),
-        }
-    }
-
-    pub(crate) fn write(key: LoggedKey) -> BuiltIn {
-        match key {
-            LoggedKey::First(key) => BuiltIn::Write(key),
-            LoggedKey::Second(key) => BuiltIn::SecondWrite(key),
-        }
-    }
-
-    pub(crate) fn claim(key: LoggedKey) -> BuiltIn {
-        match key {
-            LoggedKey::First(key) => BuiltIn::Claim(key),
-            LoggedKey::Second(key) => BuiltIn::SecondClaim(key),
-        }
     }
 
     pub(crate) fn has_command(&self) -> bool {

@@ -8,7 +8,7 @@ use super::{
     table::{Admission, SKIPPED, WriteId, keyed::done},
 };
 use crate::{
-    compat::state_machine::Layout,
+    old_data::state_machine::Layout,
     state_machine::{
         Batch, BatchEntry, BatchSource, BatchStateMachine, Encoding, KeyRecords, Position, RecordChange,
         StateMachineError,

@@ -18,8 +18,8 @@ use super::{
     },
 };
 use crate::{
-    compat::state_machine::Layout,
     error::SessionError,
+    old_data::state_machine::Layout,
     state_machine::{Encoding, KeyRecords, Position, RecordChange, Records, StateMachineError},
     stored::{decode_stored, unknown_format},
     types::{ClusterTime, LogIndex},

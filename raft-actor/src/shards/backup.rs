@@ -211,7 +211,7 @@ impl Search<'_> {
                     Ok(Reply::Redirect(_)) => Ok(Found::NotOpened),
                     // This member may have the newest state.
                     Err(error @ (WriteError::Unknown | WriteError::Overloaded))
-                        if self.is_stale() && !probe(self.router, node).await.is_silent() =>
+                        if self.is_stale() && probe(self.router, node).await.is_some() =>
                     {
                         return Err(format!("node {node}: {}", problem(Err(error))));
                     }
@@ -253,7 +253,7 @@ impl Search<'_> {
         loop {
             match self.send(node, owner, part(0, 0)).await {
                 Ok(Reply::Part { .. }) => break,
-                Err(WriteError::Unknown) if !probe(self.router, node).await.is_silent() => {}
+                Err(WriteError::Unknown) if probe(self.router, node).await.is_some() => {}
                 other => return Err(format!("node {node}: {}", problem(other))),
             }
         }

@@ -7,12 +7,12 @@ use serde::Serialize;
 
 use super::{
     requests::{NOT_LEADER, Owner, Release, Reply, Request, Target},
-    state::{GroupCommand, GroupState, MapChange, MapCommand, Placement, Stage, Step},
+    state::{GroupCommand, GroupState, MapChange, MapCommand, MapMachine, Placement, Stage, Step},
 };
 use crate::{
     node::Consistency,
     sessions::{SessionCommand, SessionOutput},
-    state_machine::Page,
+    state_machine::{Page, Position, StateMachine},
     types::{GroupId, LogIndex, NodeId, ShardId},
 };
 
@@ -84,4 +84,14 @@ fn the_map_has_the_released_bytes() {
     );
     check(MapCommand::CreateMany { shards: 5, groups: 6, members: members() }, &[9, 5, 6, 1, 8]);
     check(MapCommand::JoinMany { group, members: members() }, &[10, 7, 1, 8]);
+}
+
+#[test]
+fn the_replaced_commands_of_the_map_keep_their_limit() {
+    let (mut map, group, members) = (MapMachine::default(), GroupId(257), || [NodeId(1)].into());
+    let mut apply = |command| map.apply(Position::default(), command);
+    apply(MapCommand::Create { shards: 1, groups: 300, members: members() }).unwrap();
+    let refusal = apply(MapCommand::Change(MapChange::Join { group, members: members() })).unwrap_err();
+    assert_eq!(refusal, "the cluster has the maximum of 256 groups; remove one first");
+    apply(MapCommand::JoinMany { group, members: members() }).unwrap();
 }

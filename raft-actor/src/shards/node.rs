@@ -3,7 +3,7 @@
 mod feed;
 mod keys;
 
-use std::{collections::BTreeSet, fmt, marker::PhantomData, path::PathBuf, sync::Arc, time::Duration};
+use std::{fmt, marker::PhantomData, path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
@@ -22,10 +22,10 @@ use super::{
     routing::Router,
     shard_of_command, shard_of_query,
     state::{
-        Application, FEW_GROUPS_MAX, GROUPS_MAX, MapChange, MapCommand, MapError, MapMachine, SHARDS_MAX,
-        Shard, ShardMap, Shards, application, balance, needs_join_many, write_prefix,
+        Application, GROUPS_MAX, MapChange, MapCommand, MapError, MapMachine, SHARDS_MAX, Shard, ShardMap,
+        Shards, application, balance, write_prefix,
     },
-    versions::{Probe, follow_versions, probe},
+    versions::follow_versions,
 };
 use crate::{
     client::WriteAnswer,
@@ -480,10 +480,7 @@ async fn lead_map(node: Node<MapMachine>, leading: Leading<MapMachine>, shards: 
     loop {
         let members = node.membership().await.voters();
         let next = node.wait_for(move |MapMachine(map)| match map.groups.len() {
-            0 if groups > FEW_GROUPS_MAX => {
-                Some(MapCommand::CreateMany { shards, groups, members: members.clone() })
-            }
-            0 => Some(MapCommand::Create { shards, groups, members: members.clone() }),
+            0 => Some(MapCommand::CreateMany { shards, groups, members: members.clone() }),
             _ => balance::next_step(map),
         });
         if let Ok(command) = next.await
@@ -516,30 +513,12 @@ fn change_map(router: &Router, mut change: MapChange) -> BoxFuture<'_, Result<()
         if let MapChange::Leave { group } = change {
             check_removal(router, group).await?;
         }
-        match (router.map_node.write(MapCommand::Change(change.clone())).await?, change) {
-            (Err(reason), MapChange::Join { group, members }) if needs_join_many(&reason) => {
-                join_many(router, group, members).await
-            }
-            (result, _) => result.map_err(MapError::Refused),
-        }
-    })
-}
-
-async fn join_many(router: &Router, group: GroupId, members: BTreeSet<NodeId>) -> Result<(), MapError> {
-    let nodes: Vec<NodeId> = router.map_node.membership().await.nodes().collect();
-    for node in nodes {
-        let reason: String = match probe(router, node).await {
-            Probe::Legacy => {
-                format!("node {node} supports at most {FEW_GROUPS_MAX} groups; upgrade it first")
-            }
-            Probe::Silent if router.map.get().groups.len() <= FEW_GROUPS_MAX as usize => {
-                format!("node {node} is down, and may support only {FEW_GROUPS_MAX} groups; start it")
-            }
-            Probe::Silent | Probe::Known(_) => continue,
+        let command = match change {
+            MapChange::Join { group, members } => MapCommand::JoinMany { group, members },
+            change => MapCommand::Change(change),
         };
-        return Err(MapError::Refused(reason));
-    }
-    router.map_node.write(MapCommand::JoinMany { group, members }).await?.map_err(MapError::Refused)
+        router.map_node.write(command).await?.map_err(MapError::Refused)
+    })
 }
 
 fn led_shards(router: &Router) -> Vec<ShardId> {

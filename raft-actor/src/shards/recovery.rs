@@ -15,7 +15,7 @@ use super::{
     requests::{BackupRequest, CopyInfo, Owner, Reply, Request, Target, problem, unreachable, write_error},
     routing::Router,
     state::{MapChange, MapCommand, MapError, ShardMap},
-    versions::{Probe, probe},
+    versions::probe,
 };
 use crate::{
     node::Consistency,
@@ -138,14 +138,7 @@ pub(super) fn give_up_group(router: &Router, group: GroupId) -> BoxFuture<'_, Re
         router.map.wait_for(|copy| copy.revision >= map.revision).await;
         let mut responding: Vec<NodeId> = Vec::new();
         for node in router.map_node.membership().await.nodes().collect::<Vec<_>>() {
-            match probe(router, node).await {
-                Probe::Known(_) => responding.push(node),
-                Probe::Silent => {}
-                Probe::Legacy => {
-                    let reason: String = format!("node {node} can't restore shards; upgrade it first");
-                    return Err(MapError::Refused(reason));
-                }
-            }
+            responding.extend(probe(router, node).await.map(|_| node));
         }
         if has_quorum(router, group, &responding).await? {
             return Err(MapError::Refused(format!("group {group} has a quorum, so it needs no recovery")));

@@ -51,7 +51,7 @@ impl Target {
 /// A request for one shard.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) enum Request<C = Input, Q = Input> {
-    /// Between nodes, only release 9cbe1214 sends and receives this.
+    /// A write on this node. Another node gets it as a `Command`.
     Write(SessionCommand<C>),
     Query(Consistency, Q),
     Freeze {
@@ -257,7 +257,6 @@ pub(super) fn problem(outcome: Outcome) -> String {
     match outcome {
         Ok(Reply::Step(Err(reason))) | Err(WriteError::Rejected { reason }) => reason,
         Ok(_) => "unexpected reply".to_owned(),
-        Err(WriteError::LEGACY_REPLY) => "its release has no backups of shards; upgrade it".to_owned(),
         Err(WriteError::Unknown) => "no reply in time".to_owned(),
         Err(WriteError::Stopped) => "it does not run the group".to_owned(),
         Err(error) => error.to_string(),

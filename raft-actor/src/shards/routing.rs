@@ -340,15 +340,6 @@ impl Router {
         self.check_membership()?;
         match request {
             Request::Write(write) => self.forward_write(node, target, write).await,
-            // The node may run release 0.1.2, and another member a later one.
-            Request::Index(_) | Request::Feed { .. } => {
-                Ok(match self.forward(node, target, request).await? {
-                    Err(error) if error.is_unknown_request() => {
-                        Err(unreachable(format!("node {node} can't report the changes of a shard: {error}")))
-                    }
-                    outcome => outcome,
-                })
-            }
             request => self.forward(node, target, request).await,
         }
     }

@@ -9,9 +9,9 @@ mod shard;
 
 pub use self::map::{DataGroup, GroupState, MapChange, MapError, Placement, ShardMap};
 pub(super) use self::{
-    application::{Application, EncodedWrite, allowed_version, application},
+    application::{Application, allowed_version, application},
     data_group::{Export, GroupCommand, Shards, Stage, Step, write_prefix},
-    map::{FEW_GROUPS_MAX, GROUPS_MAX, MapCommand, MapMachine, needs_join_many},
+    map::{GROUPS_MAX, MapCommand, MapMachine},
     replica::{LocalReplicas, Replica},
     shard::{Shard, index_in},
 };

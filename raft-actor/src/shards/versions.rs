@@ -1,8 +1,7 @@
 //! Decides the version of the application for the whole cluster.
 //!
 //! A version is decided once every node allows it. Each data group then puts it in force. No log stores the
-//! decision, because release 9cbe1214 could not apply such an entry to the map. Instead, a node learns it
-//! from any group that has the version in force, or from any node that knows it.
+//! decision. A node learns it from any group that has the version in force, or from any node that knows it.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -15,28 +14,12 @@ use super::{
     state::allowed_version,
 };
 use crate::{
-    error::WriteError,
     runtime::{sleep, timeout},
     types::NodeId,
 };
 
 /// How often a node asks the others while the cluster uses an older version than its own.
 const ASK_EVERY: Duration = Duration::from_millis(250);
-
-/// The result of asking a node for its [`Release`].
-#[derive(Clone, Copy)]
-pub(crate) enum Probe {
-    Known(Release),
-    /// The node runs release 9cbe1214, which does not know the request.
-    Legacy,
-    Silent,
-}
-
-impl Probe {
-    pub(super) fn is_silent(self) -> bool {
-        matches!(self, Probe::Silent)
-    }
-}
 
 /// Raises the version of the cluster up to that of this node.
 pub(super) async fn follow_versions(router: Arc<Router>) {
@@ -66,12 +49,12 @@ pub(super) fn release(router: &Router) -> Release {
     }
 }
 
-pub(super) async fn probe(router: &Router, node: NodeId) -> Probe {
+/// Returns `None` if the node does not respond.
+pub(super) async fn probe(router: &Router, node: NodeId) -> Option<Release> {
     let ask = router.send_to_node(node, Target::NODE, Request::Release);
     match timeout(router.runtime(), router.config.election_timeout_max, ask).await {
-        Some(Ok(Reply::Release(release))) => Probe::Known(release),
-        Some(Err(WriteError::LEGACY_REPLY)) => Probe::Legacy,
-        _ => Probe::Silent,
+        Some(Ok(Reply::Release(release))) => Some(release),
+        _ => None,
     }
 }
 
@@ -88,7 +71,7 @@ async fn agree_on_version(router: &Router, wanted: u32) -> Vec<NodeId> {
     let nodes: Vec<NodeId> = all_nodes(router).await;
     let mut allowed: Vec<(u32, NodeId)> = Vec::new();
     for &node in &nodes {
-        let Probe::Known(release) = probe(router, node).await else {
+        let Some(release) = probe(router, node).await else {
             allowed.push((1, node));
             continue;
         };

@@ -8,9 +8,9 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{
     Digest, Encoding, FeedView, KeyRecords, Position, RecordChange, Records, SharedMonitor, StateMachine,
     StateMachineError, encode, needs_restore, outside_command, position_in,
+    restore_probe::{self, MissingRestore},
 };
 use crate::{
-    compat::state_machine::restore_probe::{self, MissingRestore},
     entry::{SnapshotMeta, SnapshotView},
     types::ClusterTime,
 };
@@ -152,11 +152,11 @@ pub trait BatchStateMachine: Sized + Send + 'static {
         Some(command)
     }
 
-    /// Returns the format of a command of the framework that older releases can't decode, and otherwise 0.
+    /// Returns whether this is a command of the framework.
     #[doc(hidden)]
-    fn built_in_format(command: &[u8]) -> u8 {
+    fn is_built_in(command: &[u8]) -> bool {
         let _ = command;
-        0
+        false
     }
 
     /// Returns when all commits would survive a power failure. Default: returns immediately, because the

@@ -24,7 +24,7 @@ pub(crate) struct MachineType {
     /// Decodes a command, and returns the version that introduced it.
     pub(crate) since: fn(&Bytes) -> Result<u32, StateMachineError>,
     pub(crate) application_part: fn(&[u8]) -> Option<&[u8]>,
-    pub(crate) built_in_format: fn(&[u8]) -> u8,
+    pub(crate) is_built_in: fn(&[u8]) -> bool,
     pub(crate) decodes_first_layout: fn(&Bytes) -> bool,
     pub(crate) check_snapshot: CheckSnapshot,
 }
@@ -40,7 +40,7 @@ impl MachineType {
     /// Returns the encoding whose rules apply if a node can't decode a command. Like MessagePack, a built-in
     /// command is refused by every build that does not know it.
     pub(crate) fn rules_for(&self, command: &[u8]) -> Encoding {
-        if (self.built_in_format)(command) > 0 { Encoding::MessagePack } else { self.encoding.of(command) }
+        if (self.is_built_in)(command) { Encoding::MessagePack } else { self.encoding.of(command) }
     }
 
     pub(crate) fn of<S: BatchStateMachine>() -> &'static MachineType {
@@ -54,7 +54,7 @@ impl MachineType {
                 check_command: |command| panic_as_error(|| S::decode_command(command).map(drop)),
                 since: |command| panic_as_error(|| Ok(S::since(&S::decode_command(command)?))),
                 application_part: S::application_part,
-                built_in_format: S::built_in_format,
+                is_built_in: S::is_built_in,
                 #[allow(deprecated, reason = "old releases need these members")]
                 decodes_first_layout: |command| S::decode_first_layout(command).is_ok(),
                 check_snapshot: S::check_snapshot,

@@ -39,7 +39,7 @@ const DEFAULTS: &[(&str, &str, &str)] = &[
      "their state lives in memory"),
 
     // Inside and outside of `Sessions`.
-    ("M StoreMachine DurableMachine Observed", "RECEIVES_SKIPPED_COMMANDS application_part built_in_format",
+    ("M StoreMachine DurableMachine Observed", "RECEIVES_SKIPPED_COMMANDS application_part is_built_in",
      "they contain no sessions"),
     ("new_commands::NewCommands database::StoredBatch exchange::OneEntry histories::SingleEntry",
      "refuse encoded_command", "only sessions call them, and these sources feed the application"),
@@ -66,7 +66,7 @@ const DEFAULTS: &[(&str, &str, &str)] = &[
     ("MonitoredStateMachine", "raise_counters", NO_BACKUPS),
     ("MonitoredStateMachine", "RECEIVES_SKIPPED_COMMANDS return_to_last_commit application_part", NO_SKIPS),
     ("state_machine::MonitoredCommands", "refuse", NO_SKIPS),
-    ("MonitoredStateMachine", "built_in_format", NO_KEYS),
+    ("MonitoredStateMachine", "is_built_in", NO_KEYS),
     ("Observed", "is_retryable", NO_KEYS),
     ("Observed DurableMachine", "key_records", "the default format suits every database"),
     ("Observed", "CODEC", "a `Simulation` exports nothing"),

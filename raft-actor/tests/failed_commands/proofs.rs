@@ -141,23 +141,6 @@ fn an_operator_cannot_skip_a_command_that_a_running_member_has_applied() {
 }
 
 #[test]
-fn a_member_with_an_older_release_prevents_the_first_skip_while_it_runs() {
-    simulate(1, async |simulator| {
-        let mut site = Site::new(&simulator, 3);
-        site.cluster.priorities = vec![(NodeId(3), 0)];
-        for node in 1..=3 {
-            site.start(node, FRAGILE).await;
-        }
-        site.ignore_extensions(3);
-        site.cluster.sleep(3).await;
-        site.submit(1, &[Command::Poison(1)], 200).await;
-        assert!(expect_halt(&site).await.contains("node 3 has not confirmed"));
-        site.crash(3);
-        site.expect_sum(0).await;
-    });
-}
-
-#[test]
 fn the_first_command_of_a_cluster_is_skipped() {
     for (seed, size) in (0..6).zip([1, 3].into_iter().cycle()) {
         simulate(seed, async |simulator| {

@@ -14,10 +14,8 @@ use futures_util::future::{join, join_all};
 use raft_actor::{
     ClusterTime, Config, Consistency, Digest, Node, NodeId, Position, ReadError, Sessions, SnapshotView,
     StateMachine, StateMachineError, Status, WriteError,
-    message::{Envelope, Message},
     runtime::{sleep, timeout},
     sessions::{SessionCommand, SessionOutput},
-    transport::Inbox,
 };
 use raft_actor_testkit::{
     MemoryLog, SimRuntime,
@@ -111,18 +109,6 @@ impl StateMachine for Fragile {
     }
 }
 
-/// Drops the extensions from and to a node.
-struct OlderInbox(Arc<dyn Inbox>, NodeId);
-
-impl Inbox for OlderInbox {
-    fn deliver(&self, mut batch: Vec<Envelope>) {
-        batch.retain(|it| {
-            !(matches!(it.message, Message::Extension(_)) && [it.from, it.to].contains(&self.1))
-        });
-        self.0.deliver(batch);
-    }
-}
-
 type Machine = Sessions<DurableMachine<Fragile>>;
 
 pub(super) struct Site {
@@ -172,13 +158,6 @@ impl Site {
         let database = self.has_databases.then(|| self.databases.entry(node).or_default().clone());
         let started = self.cluster.start(node, Sessions::new(DurableMachine::new(machine, database))).await;
         self.nodes.insert(node, (started, is_fragile));
-    }
-
-    /// Lets a node exchange only the messages of release 0.1.3.
-    pub(super) fn ignore_extensions(&self, older: u64) {
-        for (node, _) in self.nodes.values() {
-            self.cluster.network.attach(node.id(), Arc::new(OlderInbox(node.inbox(), NodeId(older))));
-        }
     }
 
     pub(super) fn crash(&mut self, node: u64) {

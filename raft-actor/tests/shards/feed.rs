@@ -9,7 +9,6 @@ use std::{
 use futures_util::future::select;
 use raft_actor::{
     Consistency, FeedEvent, NodeId, ReadError, ShardId, ShardedNode,
-    message::Message,
     runtime::{sleep, timeout},
     shards::{MAP_GROUP, MapChange, shard_of},
 };
@@ -209,24 +208,5 @@ fn a_panic_in_a_query_is_an_error_on_every_node() {
             );
             assert!(node.query_in(shard_of(&[255], SHARDS), Consistency::Linearizable, None).await.is_ok());
         }
-    });
-}
-
-#[test]
-fn a_member_with_an_older_release_leaves_a_reader_to_the_others() {
-    simulate(1, async |simulator| {
-        let test = Test::start(&simulator).await;
-        test.nodes[&1].write(Command::Push(7, 1)).await.unwrap();
-        let shard = shard_of(&[7], SHARDS);
-        // The node tries the leader first, which can't decode the request.
-        test.cluster.intercept(test.nodes[&1].leader_of(shard).unwrap().0, |message| {
-            if let Message::ShardRequest(request) = message
-                && let Some(at) = request.body.windows(4).position(|name| name == b"Feed")
-            {
-                request.body = [&request.body[..at], b"Food", &request.body[at + 4..]].concat().into();
-            }
-        });
-        let mut reader = test.nodes[&1].follow::<u64>(shard, Some(0)).await.unwrap();
-        assert_eq!(reader.next().await.unwrap().value, 1);
     });
 }

@@ -15,10 +15,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
     cluster::{Cluster, join},
-    releases::{
-        Counter, V1, V2, add_group, imitate_last_release, key_in, lose, lose_requests, move_to, restart,
-        start,
-    },
+    releases::{Counter, V1, V2, add_group, key_in, lose, lose_requests, move_to, restart, start},
 };
 use crate::support::simulate;
 
@@ -135,35 +132,6 @@ fn a_replica_without_a_shard_survives_a_snapshot_and_recovers_when_the_shard_lea
         assert_eq!(move_to(&cluster, &node, 3).await, 3);
         cluster.groups(1).nodes()[&GroupId(4)].snapshot().await.unwrap();
         assert_eq!(increment(&node).await, 50);
-    });
-}
-
-#[test]
-fn a_member_with_the_last_release_gets_no_copy_of_a_newer_version() {
-    simulate(1, async |simulator| {
-        let cluster = Cluster::new(&simulator);
-        let node = start_with(&cluster, &[2, 3], &[1, 2, 3]).await;
-        imitate_last_release(&cluster, 1);
-        restart::<TooEarly>(&cluster, &[2, 3]).await;
-        cluster.elect(4, 3).await;
-        assert_eq!(move_to(&cluster, &node, 4).await, 3);
-        assert_eq!(increment(&node).await, 2, "the shard is not frozen");
-
-        restart::<TooEarly>(&cluster, &[1]).await;
-        assert_eq!(move_to(&cluster, &node, 4).await, 4);
-    });
-}
-
-#[test]
-fn a_member_with_the_last_release_gets_a_copy_from_the_same_release() {
-    simulate(1, async |simulator| {
-        let cluster = Cluster::new(&simulator);
-        let node = start_with(&cluster, &[1, 2, 3], &[1, 2, 3]).await;
-        imitate_last_release(&cluster, 1);
-        restart::<TooEarly>(&cluster, &[2, 3]).await;
-        cluster.elect(4, 3).await;
-        assert_eq!(move_to(&cluster, &node, 4).await, 4);
-        assert_eq!(status(&cluster, 1).await.snapshot_error, None);
     });
 }
 

@@ -13,7 +13,7 @@ use raft_actor::{
 use super::{
     cluster::{self, Cluster, SHARDS},
     counters::Command::Increment,
-    releases::{Counter, V1, V2, imitate_last_release, key_in, restart, start},
+    releases::{Counter, V1, V2, key_in, restart, start},
 };
 use crate::support::simulate;
 
@@ -60,20 +60,6 @@ fn a_member_that_was_downgraded_leaves_a_new_command_to_the_others() {
 }
 
 #[test]
-fn a_member_with_the_last_release_gets_only_commands_that_it_cannot_truncate() {
-    simulate(1, async |simulator| {
-        let cluster = Cluster::new(&simulator);
-        let same = start::<Counter<V1>>(&cluster, &[1]).await;
-        let new = restart::<Counter<V2>>(&cluster, &[4]).await;
-        imitate_last_release(&cluster, 1);
-        cluster.sleep(1000).await;
-        assert_eq!(same.write(V1 { key: 0 }).await, Ok(1));
-        assert_eq!(new.write(with_limit(Some(0))).await, NOT_YET);
-        assert_eq!(same.query(0).await, Ok(1));
-    });
-}
-
-#[test]
 fn a_reply_with_trailing_bytes_is_rejected() {
     simulate(1, async |simulator| {
         let cluster = Cluster::new(&simulator);
@@ -85,18 +71,6 @@ fn a_reply_with_trailing_bytes_is_rejected() {
         });
         cluster.sleep(1000).await;
         assert_eq!(node.write(V1 { key: 0 }).await, Err(WriteError::Unknown));
-    });
-}
-
-#[test]
-fn a_node_without_replicas_learns_the_version_before_it_writes_to_the_last_release() {
-    simulate(1, async |simulator| {
-        let cluster = Cluster::new(&simulator);
-        start::<Counter<V2>>(&cluster, &[1]).await;
-        imitate_last_release(&cluster, 1);
-        cluster.sleep(1000).await;
-        let (_, node) = cluster.restart_as::<Counter<V2>>(NodeId(5)).await;
-        assert_eq!(node.write(with_limit(Some(1))).await, Ok(1));
     });
 }
 

@@ -19,7 +19,7 @@ use super::{
     backups::{increment_all, save, send_all, try_save, values},
     cluster::{Cluster, NODES, SHARDS, join, leave},
     counters::Command::{Increment, SetAlarm},
-    releases::{imitate_last_release, key_in, lose},
+    releases::{key_in, lose},
 };
 use crate::support::simulate;
 
@@ -262,7 +262,7 @@ fn a_group_keeps_its_copy_if_the_owner_has_deleted_a_later_one() {
 
 #[test]
 fn a_group_does_not_leave_with_the_last_copy_of_a_shard() {
-    for (is_down, is_older) in [(false, false), (true, false), (false, true)] {
+    for is_down in [false, true] {
         simulate(1, async |simulator| {
             let (cluster, shard, _) = start(&simulator).await;
             cluster.change(leave(2)).await;
@@ -283,13 +283,10 @@ fn a_group_does_not_leave_with_the_last_copy_of_a_shard() {
                 cluster.crash(NodeId(4));
                 cluster.sleep(3000).await;
             }
-            if is_older {
-                imitate_last_release(&cluster, 4);
-            }
             let node = cluster.node(1);
             let refusal = node.change(leave(3)).await.unwrap_err().to_string();
             assert!(refusal.contains(&format!("the last copy of shard {shard},")), "{refusal}");
-            assert_eq!(refusal.contains("does not list its copies"), is_down || is_older, "{refusal}");
+            assert_eq!(refusal.contains("does not list its copies"), is_down, "{refusal}");
 
             cluster.restart(NodeId(4)).await;
             node.change(join(4, &[1])).await.unwrap();
@@ -348,38 +345,19 @@ fn a_group_that_is_down_can_leave_while_all_shards_are_served() {
 }
 
 #[test]
-fn a_group_that_is_down_does_not_leave_while_an_older_one_cannot_confirm_its_shards() {
-    simulate(1, async |simulator| {
-        let (cluster, ..) = start(&simulator).await;
-        cluster.change(join(4, &[3])).await;
-        imitate_last_release(&cluster, 4);
-        imitate_last_release(&cluster, 5);
-        cluster.crash(NodeId(3));
-        cluster.sleep(3000).await;
-        let refusal = cluster.node(1).change(leave(4)).await.unwrap_err().to_string();
-        assert!(refusal.contains("upgrade all nodes"), "{refusal}");
-    });
-}
-
-#[test]
-fn a_group_can_leave_beside_an_older_release_or_a_hanging_node() {
-    for (seed, hangs) in [(1, false), (1, true), (2, true), (3, true)] {
+fn a_group_can_leave_beside_a_hanging_node() {
+    for seed in 1..=3 {
         simulate(seed, async |simulator| {
             let (cluster, shard, _) = start(&simulator).await;
             let node = cluster.node(1);
-            if hangs {
-                cluster.change(join(5, &[2, 3, 4])).await;
-                cluster.change(move_to(shard, GroupId(5))).await;
-                cluster.elect(5, 2).await;
-                cluster.intercept(2, |message| {
-                    if matches!(message, Message::ShardRequest(_)) {
-                        lose(message);
-                    }
-                });
-            } else {
-                imitate_last_release(&cluster, 4);
-                imitate_last_release(&cluster, 5);
-            }
+            cluster.change(join(5, &[2, 3, 4])).await;
+            cluster.change(move_to(shard, GroupId(5))).await;
+            cluster.elect(5, 2).await;
+            cluster.intercept(2, |message| {
+                if matches!(message, Message::ShardRequest(_)) {
+                    lose(message);
+                }
+            });
             // A group that never starts can't list its copies.
             cluster.crash(NodeId(3));
             // That node may have led the group of the map.

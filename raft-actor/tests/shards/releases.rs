@@ -168,18 +168,6 @@ pub(super) async fn move_to<S: Sharded>(cluster: &Cluster, node: &ShardedNode<S>
     node.map().await.unwrap().shards[0].group.0
 }
 
-/// Makes a node answer requests as release 9cbe1214 does: it can't decode those that came later.
-pub(super) fn imitate_last_release(cluster: &Cluster, id: u64) {
-    cluster.intercept(id, |message| {
-        // With small numbers, the target has four bytes. The kind of the request follows.
-        if let Message::ShardRequest(request) = message
-            && request.body[4] > 3
-        {
-            request.body = [&request.body[..4], &[127]].concat().into();
-        }
-    });
-}
-
 /// Makes a message disappear. The result is a reply that matches no request.
 pub(super) fn lose(message: &mut Message) {
     *message = Message::ShardReply(ShardMessage { id: 0, body: Bytes::new() });

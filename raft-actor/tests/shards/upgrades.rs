@@ -9,10 +9,7 @@ use raft_actor::{
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{
-    cluster::{Cluster, NODES, SHARDS, join},
-    releases::imitate_last_release,
-};
+use super::cluster::{Cluster, NODES, SHARDS, join};
 use crate::support::simulate;
 
 const KEY: &[u8] = b"key";
@@ -187,18 +184,5 @@ fn an_old_node_does_not_apply_a_forwarded_command_without_its_new_field() {
         // Without an amount, the command claims to be an old one.
         assert_eq!(new.write(Extended(Old::Increment, 0)).await, Err(WriteError::Malformed));
         assert_eq!(old.query(()).await, Ok(0));
-    });
-}
-
-#[test]
-fn the_last_release_gets_no_command_with_an_appended_field() {
-    simulate(1, async |simulator| {
-        let cluster = Cluster::new(&simulator);
-        start(&cluster).await;
-        let new = restart::<Extended>(&cluster, 4).await;
-        (1..=3).for_each(|id| imitate_last_release(&cluster, id));
-        cluster.sleep(1000).await;
-        let not_yet = Err(WriteError::NotYet { version: 2, in_force: 1 });
-        assert_eq!(new.write(Extended(Old::Increment, 10)).await, not_yet);
     });
 }

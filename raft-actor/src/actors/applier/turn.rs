@@ -6,10 +6,10 @@ use bytes::Bytes;
 
 use super::{skips::Skips, watchdog::ProgressFlag};
 use crate::{
-    compat::state_machine::Layout,
     entry::{Entries, Entry, Payload, SnapshotMeta},
     error::{WriteError, one_line},
     membership::{Membership, decision::ApplyFailure},
+    old_data::state_machine::Layout,
     state_machine::{
         Allowance, MachineType, Position, RecordChange, StateMachineError, fingerprint, position_record,
     },

@@ -122,13 +122,10 @@ impl Clients {
         &mut self,
         from: NodeId,
         forward: ForwardMembershipChange,
-        raft: &Raft,
         peers: &mut Peers,
         now: Time,
     ) -> Option<Input> {
-        let redirect = (!raft.contact(from).has_report_from).then(|| raft.id());
-        let client =
-            ChangeClient::Remote { id: forward.id, reply_to: peers.replicator(from)?.clone(), redirect };
+        let client = ChangeClient::Remote { id: forward.id, reply_to: peers.replicator(from)?.clone() };
         self.forwarding.is_new(from, forward.id).then(|| {
             let id = self.forwarding.add_change(client, now.after(self.timeout));
             Input::ChangeMembership { id, change: forward.change }

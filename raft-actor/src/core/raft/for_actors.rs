@@ -126,7 +126,6 @@ view! {
 pub(crate) struct Contact {
     pub(crate) is_in_contact: bool,
     pub(crate) has_empty_disk: bool,
-    pub(crate) has_report_from: bool,
     pub(crate) expected_incarnation: u64,
     pub(crate) vouched_incarnation: Option<u64>,
 }
@@ -143,7 +142,6 @@ impl Raft {
         Contact {
             is_in_contact: self.protocol.is_in_contact(peer),
             has_empty_disk: self.protocol.has_empty_disk(peer),
-            has_report_from: self.protocol.has_report_from(peer),
             expected_incarnation: self.protocol.expected_incarnation(peer),
             vouched_incarnation: self.protocol.vouched_incarnation(peer),
         }

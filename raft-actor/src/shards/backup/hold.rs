@@ -27,9 +27,6 @@ use crate::{
     types::{GroupId, NodeId, Time},
 };
 
-/// Users' log filters name this target.
-const LOG_TARGET: &str = "raft_actor::shards::hold";
-
 const RENEW_EVERY: Duration = Duration::from_millis(250);
 
 /// Deliveries continue if the destination of the backup takes no data for this long.
@@ -55,8 +52,6 @@ struct Lease {
 struct State {
     /// Whether a lapse fails the backup. A stale backup needs no leaders.
     is_required: bool,
-    /// Whether a node runs a release without holds. The backup then continues without one.
-    is_unsupported: bool,
     /// For how many rounds in a row a leader has not responded.
     misses: u32,
     /// Whether the backup may have copied a shard.
@@ -102,9 +97,9 @@ impl Lease {
     async fn keep(self: Arc<Self>, mut ended: oneshot::Receiver<()>) {
         let runtime = self.router.runtime();
         while timeout(runtime, RENEW_EVERY, &mut ended).await.is_none() {
-            let State { has_begun, is_unsupported, used, .. } = *lock(&self.state);
+            let State { has_begun, used, .. } = *lock(&self.state);
             let duration = if runtime.now().since(used) > IDLE_MAX { Duration::ZERO } else { self.duration };
-            if is_unsupported || (has_begun && self.renew(duration).await.is_err()) {
+            if has_begun && self.renew(duration).await.is_err() {
                 break;
             }
         }
@@ -115,10 +110,9 @@ impl Lease {
     async fn release(&self) {
         let (runtime, mut held) = (self.router.runtime(), self.nodes());
         let expiry = runtime.now().after(self.duration);
-        let has_failed = |outcome: &Outcome| outcome.as_ref().is_err_and(|it| !it.is_unknown_request());
         loop {
             let replies = self.ask(held, Duration::ZERO).await.into_iter();
-            held = replies.filter(|it| it.1.as_ref().is_none_or(has_failed)).map(|it| it.0).collect();
+            held = replies.filter(|it| it.1.as_ref().is_none_or(Result::is_err)).map(|it| it.0).collect();
             if held.is_empty() || runtime.now() > expiry || self.is_stopping() {
                 return;
             }
@@ -135,7 +129,7 @@ impl Lease {
     }
 
     async fn reach_leaders(&self, duration: Duration) -> Result<(), String> {
-        while !lock(&self.state).is_unsupported && !self.renew(duration).await? {
+        while !self.renew(duration).await? {
             sleep(self.router.runtime(), RETRY_MAX).await;
         }
         Ok(())
@@ -180,31 +174,18 @@ impl Lease {
 impl State {
     /// Returns the groups that the node leads.
     fn record(&mut self, node: NodeId, reply: Option<Outcome>) -> Vec<GroupId> {
-        match reply {
-            Some(Ok(Reply::Held(held))) => {
-                let Ok((stamp, leads)) = postcard::from_bytes::<Held>(&held) else { return Vec::new() };
-                // A follower that responds late has delivered nothing, because its groups had other leaders.
-                if !self.has_begun || (leads.is_empty() && !self.stamps.contains_key(&node)) {
-                    self.stamps.insert(node, stamp);
-                } else if stamp != 0 && self.stamps.get(&node) != Some(&stamp) {
-                    self.lapse = Some(format!(
-                        "node {node} has delivered events, because it was out of reach, or the backup has \
-                         stalled for {IDLE_MAX:?}; if no event goes to a shard, turn `backup_holds_outboxes` \
-                         off"
-                    ));
-                }
-                return leads;
-            }
-            Some(Err(error)) if error.is_unknown_request() && !self.is_unsupported => {
-                tracing::warn!(
-                    target: LOG_TARGET, %node,
-                    "backups can lose events between shards until a node is upgraded"
-                );
-                self.is_unsupported = true;
-            }
-            _ => {}
+        let Some(Ok(Reply::Held(held))) = reply else { return Vec::new() };
+        let Ok((stamp, leads)) = postcard::from_bytes::<Held>(&held) else { return Vec::new() };
+        // A follower that responds late has delivered nothing, because its groups had other leaders.
+        if !self.has_begun || (leads.is_empty() && !self.stamps.contains_key(&node)) {
+            self.stamps.insert(node, stamp);
+        } else if stamp != 0 && self.stamps.get(&node) != Some(&stamp) {
+            self.lapse = Some(format!(
+                "node {node} has delivered events, because it was out of reach, or the backup has stalled \
+                 for {IDLE_MAX:?}; if no event goes to a shard, turn `backup_holds_outboxes` off"
+            ));
         }
-        Vec::new()
+        leads
     }
 
     fn check(&self) -> Result<(), String> {

@@ -14,16 +14,15 @@ use tokio::sync::OnceCell;
 
 use super::stuck_moves::Arrivals;
 use crate::{
-    compat::shards::{exporters_for_legacy, legacy_node},
     error::{ReadError, WriteError},
     membership::Membership,
     runtime::{on_worker, timeout},
     shards::{
         lock,
-        requests::{Outcome, Reply, Request, Target, write_error},
+        requests::{Outcome, Release, Reply, Request, Target, write_error},
         routing::{Addressee, Router, ShardCopy, WAIT_MAX, download, export, part_of},
         state::{GroupCommand, Step},
-        versions::{Probe, probe, release},
+        versions::{probe, release},
     },
     state_machine::guarded,
     types::{GroupId, NodeId, ShardId},
@@ -46,8 +45,8 @@ pub(super) struct Transfer<'a> {
     to: GroupId,
     /// The members of the next group.
     membership: Membership,
-    receivers: BTreeMap<NodeId, Probe>,
-    /// The members of the previous group whose copies the next one may use, best first.
+    receivers: BTreeMap<NodeId, Option<Release>>,
+    /// The members of the previous group, best first.
     exporters: Vec<NodeId>,
 }
 
@@ -59,29 +58,25 @@ impl<'a> Transfer<'a> {
         to: GroupId,
         membership: Membership,
     ) -> Result<Transfer<'a>, String> {
-        let mut receivers: BTreeMap<NodeId, Probe> = BTreeMap::new();
+        let mut receivers: BTreeMap<NodeId, Option<Release>> = BTreeMap::new();
         for node in membership.nodes().collect::<Vec<_>>() {
             receivers.insert(node, probe(router, node).await);
         }
-        if !membership.has_quorum(|node| receivers.get(&node).is_some_and(|probe| !probe.is_silent())) {
+        if !membership.has_quorum(|node| receivers.get(&node).is_some_and(Option::is_some)) {
             return Err(format!("no quorum of group {to} reports its release; check its members"));
         }
         let mut exporters: Vec<NodeId> = router.members(source.owner.group);
-        let mut senders: BTreeMap<NodeId, Probe> = BTreeMap::new();
+        let mut senders: BTreeMap<NodeId, Option<Release>> = BTreeMap::new();
         for &node in &exporters {
-            let probe: Probe = match receivers.get(&node) {
+            let probe = match receivers.get(&node) {
                 Some(probe) => *probe,
                 None => probe(router, node).await,
             };
             senders.insert(node, probe);
         }
-        let responsive: Vec<NodeId> =
-            exporters.iter().copied().filter(|it| !senders[it].is_silent()).collect();
+        let responsive: Vec<NodeId> = exporters.iter().copied().filter(|it| senders[it].is_some()).collect();
         // A download from a silent node would keep the shard frozen for a whole `request_timeout`.
-        exporters.sort_by_key(|node| senders[node].is_silent());
-        if let Some(receiver) = legacy_node(&receivers) {
-            exporters = exporters_for_legacy(receiver, &exporters, &senders, membership.version())?;
-        }
+        exporters.sort_by_key(|node| senders[node].is_none());
         let transfer = Transfer { router, source, to, membership, receivers, exporters };
         transfer.freeze(to, responsive).await?;
         Ok(transfer)
@@ -123,11 +118,7 @@ impl<'a> Transfer<'a> {
                 }
             };
             let verdicts: BTreeMap<NodeId, Verdict> = self.verdicts(exporter, &copy).await;
-            // With a legacy receiver, `exporters` contains only nodes whose copies it can use.
-            let has_quorum: bool = self.membership.has_quorum(|node| {
-                verdicts.get(&node) == Some(&Ok(()))
-                    || matches!(self.receivers.get(&node), Some(Probe::Legacy))
-            });
+            let has_quorum: bool = self.membership.has_quorum(|node| verdicts.get(&node) == Some(&Ok(())));
             let Some((node, Err(reason))) = verdicts.iter().find(|(_, verdict)| verdict.is_err()) else {
                 if has_quorum {
                     return Ok(copy);
@@ -136,7 +127,7 @@ impl<'a> Transfer<'a> {
                 continue;
             };
             problems.push(format!("node {node} cannot restore the copy of node {exporter}: {reason}"));
-            if has_quorum && legacy_node(&self.receivers).is_none() {
+            if has_quorum {
                 for_quorum.get_or_insert(copy);
             }
         }
@@ -149,7 +140,7 @@ impl<'a> Transfer<'a> {
         let mut of_builds: BTreeMap<u64, Verdict> = BTreeMap::from([(release(self.router).build, own)]);
         let mut verdicts: BTreeMap<NodeId, Verdict> = BTreeMap::new();
         for (&node, probe) in &self.receivers {
-            let Probe::Known(release) = probe else { continue };
+            let Some(release) = probe else { continue };
             let verdict: Verdict = match of_builds.get(&release.build) {
                 Some(verdict) => verdict.clone(),
                 None => {

@@ -40,8 +40,6 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(600);
 struct Others {
     silent: BTreeSet<NodeId>,
     leaving: BTreeSet<NodeId>,
-    /// These nodes run an older release, which logs each request that it does not know.
-    older: BTreeSet<NodeId>,
 }
 
 /// The progress of a wait.
@@ -65,7 +63,7 @@ async fn announce_stop(router: &Router) {
         return;
     }
     let announce = |node: NodeId| async move {
-        // A node that is down sends no requests, and an older release rejects the announcement.
+        // A node that is down sends no requests.
         let _ = router.forward(node, Target::NODE, Request::Stopping(router.groups.id())).await;
         Ok::<(), Infallible>(())
     };
@@ -107,7 +105,7 @@ pub(super) async fn await_successors(router: &Router, is_leaving: &AtomicBool) {
 
 /// Waits as long as that helps. Returns false if it has found a group that can't do without this node.
 async fn keeps_quorums(router: &Router, is_leaving: &AtomicBool) -> bool {
-    let (id, mut wait, mut others) = (router.groups.id(), None::<Wait>, Others::default());
+    let (id, mut wait) = (router.groups.id(), None::<Wait>);
     while !router.map_node.has_stopped() {
         let (status, map) = (router.map_node.status().await, router.map.get());
         let (nodes, data_nodes) = (&status.membership, map.data_nodes());
@@ -117,8 +115,7 @@ async fn keeps_quorums(router: &Router, is_leaving: &AtomicBool) -> bool {
         if candidates.is_empty() && wait.is_none() {
             break;
         }
-        ask(router, nodes, &mut others).await;
-        let Others { silent, leaving, .. } = &others;
+        let Others { silent, leaving } = &ask(router, nodes).await;
         let mut absent: BTreeSet<NodeId> = silent | leaving;
         let replicas = router.replicas.all();
         let mut groups = join_all(replicas.values().map(|replica| replica.membership())).await;
@@ -169,22 +166,20 @@ async fn keeps_quorums(router: &Router, is_leaving: &AtomicBool) -> bool {
     true
 }
 
-async fn ask(router: &Router, nodes: &Membership, others: &mut Others) {
+async fn ask(router: &Router, nodes: &Membership) -> Others {
     let requests = nodes.nodes().filter(|node| *node != router.groups.id()).map(async |node| {
-        let request = if others.older.contains(&node) { Request::Release } else { Request::IsLeaving };
-        let response = router.send_to_node(node, Target::NODE, request);
+        let response = router.send_to_node(node, Target::NODE, Request::IsLeaving);
         (node, timeout(router.runtime(), router.config.election_timeout_max, response).await)
     });
-    let responses = join_all(requests).await;
-    (others.silent, others.leaving) = Default::default();
-    for (node, response) in responses {
+    let mut others = Others::default();
+    for (node, response) in join_all(requests).await {
         match response {
             Some(Ok(Reply::IsLeaving(true))) => others.leaving.insert(node),
             Some(Ok(_)) => continue,
-            Some(Err(error)) if error.is_unknown_request() => others.older.insert(node),
             _ => others.silent.insert(node),
         };
     }
+    others
 }
 
 /// Returns whether a group needs the node `id` only because other voters are absent.

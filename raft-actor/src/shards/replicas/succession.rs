@@ -27,7 +27,7 @@ pub(crate) async fn lead_successions(router: Arc<Router>) {
     let mut failing_since: BTreeMap<(GroupId, NodeId), Time> = BTreeMap::new();
     let mut is_stuck = false;
     loop {
-        // A leader of an older release logs each request.
+        // Each round in which no group moves logs a warning.
         let pause = if std::mem::take(&mut is_stuck) { succession_timeout(&router) } else { CHECK_EVERY };
         sleep(router.runtime(), pause).await;
         let (status, map) = (router.map_node.status().await, router.map.get());
@@ -87,7 +87,7 @@ pub(super) fn succession_timeout(router: &Router) -> Duration {
 
 async fn request_take_over(router: &Router, group: GroupId, old: NodeId, new: NodeId) -> Result<(), String> {
     let target = Target { owner: Owner { generation: 0, group }, ..Target::NODE };
-    let mut reason = "its leader does not respond, or runs an older release".to_owned();
+    let mut reason = "its leader does not respond".to_owned();
     let mut members: Vec<NodeId> = router.members(group);
     members.sort_by_key(|node| *node == old);
     for node in members {

@@ -7,7 +7,6 @@ use tokio::sync::mpsc;
 
 use super::{Replied, Router, peers::REPLY_BYTES_MAX};
 use crate::{
-    compat::shards::check_legacy_write,
     error::{SessionError, WriteError, wording::cannot_decode},
     message::{Envelope, ShardMessage},
     runtime::{Affinity, Permit},
@@ -15,7 +14,7 @@ use crate::{
     shards::{
         MAP_GROUP,
         requests::{Input, Outcome, Reply, Request, Target},
-        state::{EncodedWrite, Replica},
+        state::Replica,
     },
     state_machine::{Allowance, Encoding, StateMachineError, reason_of},
     types::{GroupId, NodeId},
@@ -34,14 +33,9 @@ impl Router {
         write: SessionCommand<Input>,
     ) -> Replied {
         let unusable = |reason: String| malformed(self.application.encoding(), reason);
-        let EncodedWrite { command, since, write } =
-            self.application.encode_write(write).map_err(unusable)?;
+        let (command, since) = self.application.encode_write(write).map_err(unusable)?;
         match self.forward(node, target, Request::Command { since, command }).await? {
             Ok(Reply::Undecodable(reason)) => Ok(Err(unusable(reason))),
-            Err(WriteError::LEGACY_REPLY) => {
-                check_legacy_write(since, self.replicas.decided_version())?;
-                self.forward(node, target, Request::Write(write)).await
-            }
             outcome => Ok(outcome),
         }
     }
@@ -134,8 +128,8 @@ impl Router {
         reply(if is_write { gone } else { Err(WriteError::Rejected { reason }) }).ok()
     }
 
-    /// Carries out a [`Request::Command`]. It never fails with `Malformed`, which the sender would take for
-    /// the reply of release 9cbe1214.
+    /// Carries out a [`Request::Command`]. It never fails with `Malformed`, which has no reason, and after which
+    /// a sender of release 0.1.6 would repeat the write as a [`Request::Write`].
     pub(super) async fn write_encoded(
         &self,
         replica: &Replica,

@@ -27,14 +27,6 @@ use crate::{
     types::{LogId, LogIndex, NodeId, ShardId, Term},
 };
 
-pub(crate) struct EncodedWrite {
-    /// The write in the encoding of the log.
-    pub(crate) command: Bytes,
-    /// The version that has introduced it.
-    pub(crate) since: u32,
-    pub(crate) write: SessionCommand<Input>,
-}
-
 /// The reply of another node, with the leader of the group as that node knows it.
 type Replied = (Option<NodeId>, Outcome);
 
@@ -74,7 +66,8 @@ pub(crate) trait Application: Send + Sync {
         write: &[u8],
     ) -> BoxFuture<'static, Outcome>;
 
-    fn encode_write(&self, write: SessionCommand<Input>) -> Result<EncodedWrite, String>;
+    /// Returns the write in the encoding of the log, and the version that has introduced it.
+    fn encode_write(&self, write: SessionCommand<Input>) -> Result<(Bytes, u32), String>;
     fn decode_write(&self, bytes: &Bytes) -> Result<SessionCommand<Input>, StateMachineError>;
     fn encode_request(&self, target: Target, request: Request) -> Result<Bytes, StateMachineError>;
     fn decode_request(&self, bytes: &[u8]) -> Result<(Target, Request), StateMachineError>;
@@ -165,11 +158,11 @@ impl<S: Sharded> Application for Typed<S> {
         untyped(replica.cast::<Shards<S>>().submit_encoded(term, since, command).result())
     }
 
-    fn encode_write(&self, write: SessionCommand<Input>) -> Result<EncodedWrite, String> {
+    fn encode_write(&self, write: SessionCommand<Input>) -> Result<(Bytes, u32), String> {
         let write = write.map(Input::take);
         let command = encode_or_explain::<Sessions<S>>(&write)?;
         check_decodable::<Sessions<S>>(&command)?;
-        Ok(EncodedWrite { command, since: Sessions::<S>::since(&write), write: write.map(Input::new) })
+        Ok((command, Sessions::<S>::since(&write)))
     }
 
     fn decode_write(&self, bytes: &Bytes) -> Result<SessionCommand<Input>, StateMachineError> {

@@ -546,8 +546,8 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
         Sessions::<S>::application_part(write_in(command)?)
     }
 
-    fn built_in_format(command: &[u8]) -> u8 {
-        write_in(command).map_or(0, Sessions::<S>::built_in_format)
+    fn is_built_in(command: &[u8]) -> bool {
+        write_in(command).is_some_and(Sessions::<S>::is_built_in)
     }
 
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {

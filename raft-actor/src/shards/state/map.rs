@@ -19,9 +19,8 @@ use crate::{
 /// Each group needs memory, and sends heartbeats.
 pub(crate) const GROUPS_MAX: u32 = 1024;
 
-/// The limit of [`MapCommand::Create`] and [`MapChange::Join`], which release 9cbe1214 applies too. More
-/// groups need commands that it can't decode, because it would compute a different map.
-pub(crate) const FEW_GROUPS_MAX: u32 = 256;
+/// The limit of [`MapCommand::Create`] and of a logged [`MapChange::Join`]. Only earlier releases write them.
+const FEW_GROUPS_MAX: u32 = 256;
 
 /// Each node copies the map after every change.
 pub(crate) const SHARDS_MAX: u32 = 4096;
@@ -183,26 +182,22 @@ pub(crate) enum MapCommand {
         group: GroupId,
         frozen_for: GroupId,
     },
-    /// Replaces `Create` above [`FEW_GROUPS_MAX`].
+    /// Replaces `Create`.
     CreateMany {
         shards: u32,
         groups: u32,
         members: BTreeSet<NodeId>,
     },
-    /// Replaces [`MapChange::Join`] above [`FEW_GROUPS_MAX`].
+    /// Replaces [`MapChange::Join`].
     JoinMany {
         group: GroupId,
         members: BTreeSet<NodeId>,
     },
 }
 
-/// Returns why a group can't join a full map. The nodes of all releases parse this text.
+/// Returns why a group can't join a full map. Release 0.1.6 parses this text.
 pub(super) fn too_many_groups(groups_max: u32) -> String {
     format!("the cluster has the maximum of {groups_max} groups; remove one first")
-}
-
-pub(crate) fn needs_join_many(reason: &str) -> bool {
-    reason == too_many_groups(FEW_GROUPS_MAX)
 }
 
 impl ShardMap {

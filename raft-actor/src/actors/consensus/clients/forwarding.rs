@@ -59,13 +59,7 @@ pub(crate) enum ChangeClient {
     /// A caller of this node's handle.
     Local(oneshot::Sender<ChangeResult>),
     /// Another node, which has forwarded the change with this ID.
-    Remote {
-        id: u64,
-        reply_to: Addr<ToReplicator>,
-        /// The leader to name instead of [`ChangeError::FailedCommand`], if the other node may be too old to
-        /// decode that error.
-        redirect: Option<NodeId>,
-    },
+    Remote { id: u64, reply_to: Addr<ToReplicator> },
 }
 
 impl Forwarding {
@@ -237,13 +231,7 @@ impl ChangeClient {
         match self {
             // The caller may have stopped waiting. That is not an error.
             ChangeClient::Local(reply) => drop(reply.send(result)),
-            ChangeClient::Remote { id, reply_to, redirect } => {
-                let result = result.map_err(|error| match (error, redirect) {
-                    (ChangeError::FailedCommand { .. }, leader @ Some(_)) => {
-                        ChangeError::NotLeader { leader }
-                    }
-                    (error, _) => error,
-                });
+            ChangeClient::Remote { id, reply_to } => {
                 let reply = ForwardMembershipChangeReply { id, result };
                 reply_to.send(ToReplicator::Send(Message::ForwardMembershipChangeReply(reply)));
             }

@@ -29,7 +29,7 @@ use crate::{
 /// The maximum total size of the commands in one check. A larger command is sent alone.
 const CHECK_BYTES_MAX: usize = 1 << 20;
 
-/// The upper bits of each build that decodes the second format of the built-in commands.
+/// The upper bits of each build. Without them, a leader of release 0.1.6 refuses the second format of keys.
 const SECOND_FORMAT: u64 = 0x02_b1f0;
 const BUILD_BITS: u32 = 40;
 
@@ -41,8 +41,6 @@ pub(crate) struct Screening {
     /// The upper 32 bits identify this run of the node.
     last_id: u64,
     peers: BTreeMap<NodeId, Build>,
-    /// The peers whose last known build lacks the second format. They count even while they are down.
-    older: BTreeSet<NodeId>,
     next_request_for_builds: Time,
     /// The writes that wait, in their order.
     held: VecDeque<NewWrite>,
@@ -77,7 +75,6 @@ impl Screening {
             timeout,
             last_id: u64::from(run) << 32,
             peers: BTreeMap::new(),
-            older: BTreeSet::new(),
             next_request_for_builds: Time(0),
             held: VecDeque::new(),
             check: None,
@@ -87,7 +84,7 @@ impl Screening {
     #[inline]
     pub(crate) fn is_needed(&mut self, writes: &[NewWrite]) -> bool {
         self.is_active =
-            self.is_active || writes.iter().any(|it| (self.machine_type.built_in_format)(&it.command) > 0);
+            self.is_active || writes.iter().any(|it| (self.machine_type.is_built_in)(&it.command));
         self.is_active
     }
 
@@ -108,11 +105,6 @@ impl Screening {
 
     /// Called while this node leads. Takes the new writes, and leaves those that it can propose now.
     pub(crate) fn screen(&mut self, writes: &mut Vec<NewWrite>, raft: &Raft, peers: &mut Peers, now: Time) {
-        if let Some(node) = self.older.iter().find(|node| raft.membership().contains(**node)) {
-            for write in writes.extract_if(.., |it| (self.machine_type.built_in_format)(&it.command) > 1) {
-                reject(self.machine_type, write, &cannot_decode(*node, "it runs an older release"));
-            }
-        }
         self.held.extend(writes.drain(..));
         while !self.held.is_empty() {
             if self.check.is_none() && !self.begin_check(raft, peers, now) {
@@ -231,8 +223,6 @@ impl Screening {
                 Some(Message::CommandCheck(CommandCheck::Response { id, build: self.build, objections }))
             }
             CommandCheck::Response { id, build, objections } => {
-                self.older.remove(&from);
-                self.older.extend((build >> BUILD_BITS != SECOND_FORMAT).then_some(from));
                 let is_same: bool = build == self.build;
                 self.peers.insert(from, if is_same { Build::Same } else { Build::Other });
                 let check: &mut Check = self.check.as_mut().filter(|check| check.id == id)?;

@@ -3,7 +3,7 @@
 //! Its log still has the old incarnation of the leader, so it rejects the entries that contain the new one.
 //! It must, because it can't tell this leader from that of a second cluster. So the leader transfers
 //! leadership, and the member catches up with the successor. With `self_repair`, the leader first
-//! vouches for itself, so only a member with an older release needs this.
+//! vouches for itself, and transfers only if that does not help.
 
 use std::time::Duration;
 

@@ -165,7 +165,7 @@ impl Protocol {
         self.decisions_after(self.failures.followed).iter().filter_map(limit).fold(own, LogIndex::min)
     }
 
-    /// A leader of 0.1.4 asks only members whether they have applied a command, so no other node may.
+    /// Before a skip, a leader asks only members whether they have applied the command, so no other node may.
     pub(super) fn last_as_member(&self) -> LogIndex {
         let (log_id, members) = self.log.membership();
         match self.config.skips_panics() && !members.contains(self.id) {

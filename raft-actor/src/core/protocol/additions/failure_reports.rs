@@ -1,7 +1,6 @@
 //! What the members and the leader tell each other about a failed command.
 //!
-//! A leader of release 0.1.4 does not [apply first](super::leader_first). It skips a command if every member
-//! reports that it has never applied it, before and after a hold. So all fields of a report must stay true.
+//! Release 0.1.6 decodes every field of these messages, so the unused ones stay.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +15,10 @@ use crate::{
     types::{LogId, LogIndex, NodeId, Role, Term, Time},
 };
 
-/// Only release 0.1.4 fills and reads this.
+/// Always empty.
 type Releases = BTreeMap<NodeId, bool>;
 
-/// The leader asks for a [`Report`]. Only a release that can read decisions responds.
+/// The leader asks for a [`Report`].
 #[derive(Serialize, Deserialize)]
 struct Inquiry {
     term: Term,
@@ -163,7 +162,7 @@ impl Protocol {
         }
     }
 
-    /// Asks each peer once per connection, to learn its release. During a failure, asks with each heartbeat.
+    /// Tells each peer once per connection who applies first. During a failure, asks with each heartbeat.
     pub(super) fn inquire(&mut self, has_failure: bool) {
         let Some(leadership) = self.leadership().filter(|it| it.is_heartbeat_due) else { return };
         let is_waiting = self.is_leader_waiting();
@@ -181,11 +180,6 @@ impl Protocol {
 
     pub(super) fn report_of(&self, node: NodeId) -> Option<Report> {
         if node == self.id { Some(self.own_report()) } else { self.peer(node)?.report.as_deref().cloned() }
-    }
-
-    /// Returns whether the current connection to `node` has carried a report, which proves its release.
-    pub(crate) fn has_report_from(&self, node: NodeId) -> bool {
-        self.peer(node).is_some_and(|peer| peer.report.is_some())
     }
 
     /// Returns whether this node has failed on an entry that the peer has applied.

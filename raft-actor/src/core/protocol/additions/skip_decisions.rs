@@ -16,12 +16,12 @@ use crate::{
         ChangeError,
         decision::{ApplyFailure, Decision, Verdict},
     },
-    types::{LogId, LogIndex, NodeId},
+    types::{LogId, LogIndex},
 };
 
 // The leader's own decisions.
 impl Protocol {
-    /// Only a leader of release 0.1.4 appends a hold.
+    /// Only the log of a leader of release 0.1.4 contains a hold.
     fn open_hold(&self) -> Option<&Decision> {
         self.log.decisions().last().filter(|decision| decision.verdict == Verdict::Held)
     }
@@ -58,11 +58,8 @@ impl Protocol {
 
     /// On a leader that waits at a command, says why it does not skip that command by itself.
     pub(crate) fn missing_proof(&self) -> Option<String> {
-        if let Some(term) = self.term_in_doubt(self.open_failure()?.entry) {
-            return Some(format!("it can't rule out that a node has applied it in term {term}"));
-        }
-        let node = self.membership().nodes().find(|node| !self.reads_decisions(*node))?;
-        Some(format!("node {node} is not known to run release 0.1.4, which it needs after a skip"))
+        let term = self.term_in_doubt(self.open_failure()?.entry)?;
+        Some(format!("it can't rule out that a node has applied it in term {term}"))
     }
 
     /// Returns whether this node must apply its log before it can append a decision.
@@ -86,14 +83,6 @@ impl Protocol {
         } else {
             Ok(())
         }
-    }
-
-    /// An older release could store no later entry. That is acceptable for a member that is down, because the
-    /// whole group would otherwise wait for it.
-    fn reads_decisions(&self, node: NodeId) -> bool {
-        let led_for = self.leadership().map(|it| self.now.since(it.elected_at));
-        let is_down = !self.is_in_contact(node) && led_for >= Some(self.config.election_timeout_min);
-        node == self.id || self.has_report_from(node) || !self.log.decisions().is_empty() || is_down
     }
 
     fn append_decision(&mut self, verdict: Verdict, failure: ApplyFailure) -> Result<LogId, ChangeError> {
@@ -132,9 +121,9 @@ impl Protocol {
             return Err(format!("no command has caused the failure at index {index}; start a fixed build"));
         }
         for node in self.membership().nodes().filter(|node| self.is_in_contact(*node)) {
-            let report = self.report_of(node).ok_or_else(|| {
-                format!("node {node} has not confirmed that it runs release 0.1.4 or later; upgrade it")
-            })?;
+            let report = self
+                .report_of(node)
+                .ok_or_else(|| format!("node {node} has not reported what it has applied; try again"))?;
             if report.applied >= index && !self.membership().is_witness(node) {
                 return Err(format!(
                     "node {node} has applied the command at index {index}; start its build on a voter, or \

@@ -1,15 +1,14 @@
 //! The encoding of pending promotions, of requests to join, of removed nodes, and of the plan.
 //!
-//! Release 0.1.1 must read every membership and every change, so neither can have a new field or variant:
+//! These facts fit into the layouts of a membership and of a change, which have no field or variant for them:
 //!
-//! * A binary membership lists such a learner twice in a row. That release keeps one copy, and so sees an
-//!   ordinary learner. Text formats, which may reject duplicate keys, have a field instead.
-//! * A change requests the promotion with a step for the reserved node 0. A leader of that release rejects
-//!   the whole change with [`MembershipError::ZeroNodeId`](crate::membership::MembershipError::ZeroNodeId).
+//! * A binary membership lists such a learner twice in a row. Text formats, which may reject duplicate keys,
+//!   have a field instead.
+//! * A change requests the promotion with a step for the reserved node 0.
 //! * A request to join, the report of a new address and a new size are such steps, too. A leader rejects
 //!   those that it does not know.
 //! * A binary membership with removed nodes begins with an extra record for its first member, whose address
-//!   lists them. Older releases replace that record with the real one, which follows it.
+//!   lists them. The real record follows it.
 //! * A second such record has the [`Plan`] as JSON.
 //!
 //! Add nothing to this list. A further fact belongs in the plan if older releases may drop it, and otherwise
@@ -82,11 +81,6 @@ impl MembershipChange {
         Some((NodeId(node.parse().ok()?), address))
     }
 
-    /// Changes nothing, but fails on a leader that can't record a promotion.
-    pub(crate) fn probe_of_promotions() -> MembershipChange {
-        MembershipChange::new().promote_when_ready(NodeId(0))
-    }
-
     pub(crate) fn with_requested_promotion(self, node: NodeId) -> MembershipChange {
         self.set_address(NodeId(0), format!("{REQUEST}{}", node.0))
     }
@@ -131,7 +125,6 @@ fn is_empty(plan: &Plan) -> bool {
     *plan == Plan::default()
 }
 
-/// Release 0.1.3 finds the removed nodes only in the first record.
 fn extra_records(removed: &BTreeSet<NodeId>, plan: &Plan) -> impl Iterator<Item = Member> {
     let ids = || removed.iter().fold(REMOVED.to_owned(), |text, node| format!("{text} {}", node.0));
     let json = || PLAN.to_owned() + &serde_json::to_string(plan).expect("JSON can encode a plan");

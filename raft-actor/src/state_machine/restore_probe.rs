@@ -1,5 +1,5 @@
 //! Finds out at startup whether a state machine with snapshots implements `restore`. The compiler
-//! cannot check this, because released programs rely on the default method.
+//! cannot check this, because a state machine without snapshots needs no `restore`.
 //!
 //! Without `check_snapshot`, a node has no second instance for a trial. So it calls `restore` on the initial
 //! state, with a snapshot of that state whose last byte is a read error. The error keeps a working `restore`
@@ -10,7 +10,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
-use crate::state_machine::{BatchStateMachine, Encoding, Records, StateMachineError, guarded};
+use crate::state_machine::{BatchStateMachine, Records, StateMachineError, guarded};
 
 /// The error of the default `restore`, with the name of the trait.
 #[derive(Debug, thiserror::Error)]
@@ -24,9 +24,8 @@ pub(crate) struct MissingRestore(pub(crate) &'static str);
 ///
 /// The call has changed the state, and a complete snapshot does not bring it back.
 pub(crate) fn lacks_restore<S: BatchStateMachine>(machine: &mut S) -> Result<bool, StateMachineError> {
-    // A `restore` that unwraps the read error would abort the process, or poison its lock. Programs that use
-    // postcard may be written for a release that never made this call.
-    if cfg!(panic = "abort") || S::ENCODING == Encoding::Postcard {
+    // A `restore` that unwraps the read error would abort the process, or poison its lock.
+    if cfg!(panic = "abort") {
         return Ok(false);
     }
     let Some(initial) = snapshot_bytes(machine) else { return Ok(false) };

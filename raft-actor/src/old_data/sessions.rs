@@ -67,8 +67,7 @@ impl SessionCommand<()> {
             FirstCommand::InSession { session, sequence, lowest_awaited } => {
                 SessionCommand::InSession { session, sequence, lowest_awaited, command: () }
             }
-            // Another variant would break programs that match on `SessionCommand`. The first layout has no
-            // named sessions, so their variant is free.
+            // The first layout has no named sessions, so their variant is free.
             FirstCommand::Expire { unused_since } => {
                 let limits = SessionLimits::default();
                 SessionCommand::OpenNamed { name: String::new(), client: unused_since.0, limits }

@@ -1,6 +1,6 @@
 //! The header of a backup in the first layout.
 
-use super::membership::first_layout::FirstMembership;
+use super::membership::FirstMembership;
 use crate::{backup::Header, entry::SnapshotMeta, stored::decode_exact};
 
 impl Header {

@@ -1,7 +1,5 @@
 //! Which entries and snapshots need the old members of [`StateMachine`](crate::StateMachine).
 
-pub(crate) mod restore_probe;
-
 use crate::{
     entry::{Entry, Payload, SnapshotMeta},
     membership::Membership,
