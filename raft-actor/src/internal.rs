@@ -24,7 +24,7 @@ pub use crate::{
         named_outbox::outbox_name,
         records::{KeyRecords, POSITION, position_in},
     },
-    status::problems::*,
+    status::{problems::*, release::*},
 };
 
 pub mod joining {

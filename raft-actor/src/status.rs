@@ -12,6 +12,7 @@ mod log_alarms;
 pub(crate) mod missing;
 #[allow(missing_docs, reason = "the book explains each problem")]
 pub(crate) mod problems;
+pub(crate) mod release;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -253,9 +254,9 @@ pub struct Backlog {
     pub full_percent: u64,
     /// How long this node has seen the oldest event wait. A restart or a move of its shard resets this.
     pub age: Duration,
-    /// Whether an outbox is at least half full, and does not drain. Release 0.1.4 does not report this.
+    /// Whether an outbox is at least half full, and does not drain.
     #[serde(default)]
-    pub(crate) is_congested: Option<bool>,
+    pub(crate) is_congested: bool,
 }
 
 /// The leader's view of one other node.

@@ -57,7 +57,7 @@ pub use self::{
     shards::ShardApi,
 };
 pub use crate::common::failure::Failure;
-use crate::{Endpoint, RequestGuard, common::failure::Refusal, compat, nodes::Nodes};
+use crate::{Endpoint, RequestGuard, common::failure::Refusal, nodes::Nodes};
 
 /// The routes for clients; see the [module](self).
 pub struct Api<S: BatchStateMachine> {
@@ -217,7 +217,7 @@ pub async fn submit<S: BatchStateMachine>(
     command: S::Command,
 ) -> Result<S::Output, Failure> {
     let session = SessionHeaders::read(request.headers()).map_err(invalid)?;
-    output_of(request, write_in(node, session, command, Bytes::new()).await?)
+    output_of(write_in(node, session, command, Bytes::new()).await?)
 }
 
 /// Does the same as [`submit`] without a request of actix-web, for example for another web framework.
@@ -262,10 +262,10 @@ fn invalid(message: impl Into<String>) -> ApiError {
 
 async fn write<S: BatchStateMachine>(shared: Arc<Shared<S>>, call: Call, body: Body) -> Replied {
     let node = shared.select(&call.request)?;
-    let (keyed, command, received) = call.write::<S>(node.config(), body)?;
+    let (keyed, command, received) = call.write::<S>(body)?;
     let output = match keyed {
         Some(request) => Box::pin(submit_keyed(&node, request, command)).await?,
-        None => output_of(&call.request, write_in(&node, call.session()?, command, received).await?)?,
+        None => output_of(write_in(&node, call.session()?, command, received).await?)?,
     };
     Ok(Reply { body: encode_output(call.format, &output)?, leader: None })
 }
@@ -312,12 +312,9 @@ fn check_cluster(request: &HttpRequest, ours: ClusterId, node: NodeId) -> Result
     }
 }
 
-fn output_of<O>(request: &HttpRequest, output: SessionOutput<O>) -> Result<O, Failure> {
+fn output_of<O>(output: SessionOutput<O>) -> Result<O, Failure> {
     match output {
         SessionOutput::Output(output) => Ok(output),
-        SessionOutput::Refused(error) if matches!(Format::of(request), Ok(Format::Postcard)) => {
-            Err(compat::refusal_for_rust_client(error).into())
-        }
         other => Err(unexpected(other)),
     }
 }

@@ -29,7 +29,6 @@ pub mod api;
 mod auth;
 mod backups;
 mod common;
-mod compat;
 #[doc(hidden)]
 pub mod internal;
 mod nodes;

@@ -36,6 +36,7 @@ mod definition;
 mod drill;
 mod file;
 mod next_start;
+mod peers;
 mod ports;
 mod process;
 pub(crate) mod removed;
@@ -127,7 +128,8 @@ pub struct Settings {
 
 impl Settings {
     /// Reads the settings of this process, for programs without settings or commands of their own. Prints the
-    /// help text if the command line asks for it. If there are problems, prints them all, and exits.
+    /// help text if the command line asks for it. If there are problems, prints them all, and exits. It also
+    /// exits if [`Settings::check_peers`] fails.
     ///
     /// With the option `--check-config`, it also runs [`Settings::check`], prints the result, and exits.
     /// With `--version`, it prints the version of the framework, and exits. To print a version of your own,

@@ -15,9 +15,8 @@ pub(super) fn of(evidence: &Evidence) -> Vec<Alarm> {
     let of_tasks = tasks.into_iter().map(|(name, reason)| failing_task(name, reason));
     // A follower can lag, and a drill delivers nothing.
     let leaders = evidence.groups.values().filter(|it| it.role == Role::Leader && !it.is_drill);
-    let filling = leaders
-        .flat_map(|it| &it.outboxes)
-        .filter(|(_, it)| it.is_congested.unwrap_or(it.full_percent >= 50) && it.age >= BURST_TIME);
+    let filling =
+        leaders.flat_map(|it| &it.outboxes).filter(|(_, it)| it.is_congested && it.age >= BURST_TIME);
     let of_outboxes = filling.map(|(name, _)| {
         let message = format!(
             "The outbox `{name}` is at least half full, and is not draining. A full one refuses new events. \

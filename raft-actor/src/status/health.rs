@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Alarm, Cause, Evidence, GroupHealth, Impact, application_alarms, log_alarms, problems};
+use super::{Alarm, Cause, Evidence, GroupHealth, Impact, application_alarms, log_alarms, problems, release};
 use crate::types::{GroupId, NodeId, ShardId};
 
 /// The health of a cluster. Tools, probes and metrics all derive from it.
@@ -44,7 +44,7 @@ impl Health {
             health.unavailable_shards.extend(of_leader.into_iter().flatten());
             health.groups.insert(id, group);
         }
-        let has_versions = nodes.values().any(|evidence| evidence.framework_version.is_some());
+        health.alarms.extend(older_nodes(nodes));
         // A node that was removed keeps its last state, and with it the alarms of that time.
         let is_member = |node: NodeId| health.groups.values().any(|group| group.members.contains(node));
         let has_production =
@@ -58,18 +58,12 @@ impl Health {
                 Some(alarms.map(|alarm| alarm(status, group)))
             });
             let of_logs = of_logs.flatten().flatten();
-            // The releases before 0.1.3 report no version.
-            let is_old = evidence.framework_version.as_ref().map_or(has_versions, |it| it == "0.1.3");
-            let has_decision =
-                |it: &GroupHealth| it.members.contains(*node) && it.members.decision().is_some();
-            let of_release =
-                (is_old && health.groups.values().any(has_decision)).then(log_alarms::of_old_release);
             let of_drill = (has_production && evidence.is_drill()).then(|| {
                 let message = "The setting `drill` is on, but not on all members. While such a node leads, \
                                nothing is delivered. Use the same value on every node.";
                 problems::ProblemKind::PartialDrill.alarm(message)
             });
-            let of_node = application_alarms::of(evidence).into_iter().chain(of_release).chain(of_drill);
+            let of_node = application_alarms::of(evidence).into_iter().chain(of_drill);
             for alarm in evidence.alarms.iter().cloned().chain(of_logs).chain(of_node) {
                 health.alarms.entry(alarm).or_default().insert(*node);
             }
@@ -122,4 +116,13 @@ impl Health {
             self.groups.iter().filter_map(move |(id, group)| Some((*id, *group.problems.get(&node)?)));
         causes.filter(|(_, cause)| !cause.can_serve())
     }
+}
+
+/// Only the admin routes add versions to the evidence. Without any, no node counts as older.
+fn older_nodes(nodes: &BTreeMap<NodeId, Evidence>) -> Option<(Alarm, BTreeSet<NodeId>)> {
+    nodes.values().find(|evidence| evidence.framework_version.is_some())?;
+    let older = nodes.iter().filter(|(_, it)| release::is_older_release(it.framework_version.as_deref()));
+    let older: BTreeSet<NodeId> = older.map(|(node, _)| *node).collect();
+    let alarm = || problems::ProblemKind::UpgradeNeeded.alarm(format!("It runs {}.", release::OLDER_RELEASE));
+    (!older.is_empty()).then(|| (alarm(), older))
 }

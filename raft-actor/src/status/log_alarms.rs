@@ -67,9 +67,3 @@ pub(super) fn of_failed_digest(status: &Status, group: Option<GroupId>) -> Optio
     );
     Some(ProblemKind::DigestFailed.alarm(message))
 }
-
-pub(super) fn of_old_release() -> Alarm {
-    let message = "The log has a decision about a failed command, which the release of this node can't read. \
-                   Upgrade the node to 0.1.4 or later.";
-    ProblemKind::UpgradeNeeded.alarm(message)
-}

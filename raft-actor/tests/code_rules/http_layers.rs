@@ -8,7 +8,7 @@ type Layers = &'static [&'static [&'static str]];
 
 #[rustfmt::skip]
 const SERVER: Layers = &[
-    &["common", "compat", "nodes", "wire"],
+    &["common", "nodes", "wire"],
     &["auth", "backups"],
     &["peer"],
     &["server"],
@@ -18,7 +18,7 @@ const SERVER: Layers = &[
 ];
 
 const ADMIN: Layers = &[
-    &["answer", "clock_skew", "compat"],
+    &["answer", "clock_skew"],
     &["state"],
     &["rpc"],
     &["survey"],

@@ -3,7 +3,6 @@
 mod answer;
 mod client_addresses;
 mod clock_skew;
-mod compat;
 mod divergence;
 mod overview;
 mod responder;
@@ -120,7 +119,7 @@ impl Admin {
     }
 
     /// Shows repairs that preceded the start of the node in `raftctl watch` and the dashboard. Each action
-    /// continues a sentence about the node, like the result of `raft_storage_file::repair::self_repair`.
+    /// continues a sentence about the node, like the result of `SelfRepair::run`.
     ///
     /// Every event stream that opens later has them after the node's first status, with sequence number 0.
     /// Even without an action, this ends the notice that a `Service` with its own storage repairs no files.

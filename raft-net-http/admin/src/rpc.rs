@@ -53,7 +53,7 @@ pub(crate) enum Question {
     /// The answer contains the new [`Members`](raft_actor_protocol::status::Members).
     ChangeMembers(Box<MembersChange>),
     /// The answer contains the status of each group that the node runs. A second answer contains its
-    /// [`Evidence`](raft_actor::status::Evidence). Release 0.1.1 neither sends nor reads that one.
+    /// [`Evidence`](raft_actor::status::Evidence).
     Groups,
     /// The answer is a [`Candidacy`](crate::state::founding::Candidacy) for a cluster with this backup.
     Candidacy(Option<String>),

@@ -21,7 +21,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    clock_skew, compat,
+    clock_skew,
     rpc::{self, Question},
     settings_comparison,
     state::shared::Shared,
@@ -326,12 +326,8 @@ impl Shared {
     ) -> Result<(BTreeMap<GroupId, NodeStatus>, Evidence), String> {
         let opened = rpc::open(self, node, address, Question::Groups.about(group)).await;
         let mut answers = opened.map_err(|error| error.to_string())?;
-        let mut statuses: BTreeMap<GroupId, NodeStatus> =
-            rpc::parse(node, answers.next().await).map_err(|error| error.message)?;
-        let evidence = match answers.next().await {
-            None => compat::evidence_of(&mut statuses, group),
-            answer => rpc::parse(node, answer).map_err(|error| error.message)?,
-        };
+        let statuses = rpc::parse(node, answers.next().await).map_err(|error| error.message)?;
+        let evidence = rpc::parse(node, answers.next().await).map_err(|error| error.message)?;
         Ok((statuses, evidence))
     }
 }

@@ -8,8 +8,6 @@
 //! * All other modules come from [`raft_actor_protocol`], which servers use, too.
 
 #[cfg(feature = "http")]
-mod compat;
-#[cfg(feature = "http")]
 mod endpoints;
 #[cfg(feature = "http")]
 mod headers;

@@ -94,7 +94,8 @@ impl Failure {
     pub fn to_json(&self) -> Value {
         let kind: &str = match self {
             Failure::Usage(_) => "usage",
-            Failure::Client(ClientError::Refused { .. }) | Failure::Refused(_) => "refused",
+            Failure::Client(ClientError::Refused { .. } | ClientError::OlderRelease { .. })
+            | Failure::Refused(_) => "refused",
             Failure::Client(ClientError::Unavailable { .. }) => "unavailable",
             Failure::Client(ClientError::NoResponse { .. }) => "no_response",
             Failure::Client(ClientError::Applied { .. }) => "applied",

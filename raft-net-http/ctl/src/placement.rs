@@ -33,7 +33,7 @@ use self::{
     planner::{Goal, Plan, Refusal},
     step::Step,
 };
-pub(crate) use self::{layout::name_nodes, planner::NEEDS_UPGRADE};
+pub(crate) use self::{layout::name_nodes, planner::NO_WANTED_SIZE};
 use crate::{
     Failure,
     flags::{group, invalid, list, parse_member_address, switch},

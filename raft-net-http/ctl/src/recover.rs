@@ -14,7 +14,6 @@ use clap::{Arg, ArgMatches, Command};
 use raft_actor::{
     GroupId, Membership, ShardId,
     backup::{BackupReader, Header},
-    internal::ProblemKind,
     shards::{GroupState, Placement, ShardMap},
 };
 use raft_actor_client::{ClientError, HealthReport, Operator};
@@ -113,14 +112,9 @@ pub(crate) fn restore_missing(
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     let file = flags.get_one::<PathBuf>("file").cloned().unwrap_or_default();
-    let HealthReport { missing_shards: missing, problems, .. } = read_health(operator)?;
+    let missing = read_health(operator)?.missing_shards;
     if missing.is_empty() {
-        let reason = match problems.iter().any(|it| it.name == ProblemKind::ShardsMissing.name()) {
-            true => {
-                "the node that has responded can't restore missing shards; name an upgraded one in --node"
-            }
-            false => "no group reports a missing shard so far; nothing was changed; see `raftctl health`",
-        };
+        let reason = "no group reports a missing shard so far; nothing was changed; see `raftctl health`";
         return Err(Failure::Refused(reason.to_owned()));
     }
     let map = operator.shard_map()?;

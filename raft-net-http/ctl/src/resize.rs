@@ -14,7 +14,7 @@ use crate::{
     Failure,
     flags::{group, integer, invalid, node_ids, switch},
     groups::change_each,
-    placement::{self, NEEDS_UPGRADE, in_loans, name_nodes, pin_voters},
+    placement::{self, NO_WANTED_SIZE, in_loans, name_nodes, pin_voters},
     preflight::{Scope, check_changes, checked_groups, is_sharded, works},
     status::print_json,
 };
@@ -102,7 +102,7 @@ fn through_member(operator: &Operator) -> Operator {
 fn check_health(operator: &Operator, removed: &BTreeSet<NodeId>) -> Result<HealthReport, Failure> {
     let (_, health) = operator.cluster_health()?;
     if health.wanted_voters.is_empty() {
-        return Err(Failure::Refused(NEEDS_UPGRADE.to_owned()));
+        return Err(Failure::Refused(NO_WANTED_SIZE.to_owned()));
     }
     // A learner that awaits a vote would add to the voters later.
     match health.awaited_voters.values().flatten().find(|node| !removed.contains(node)) {

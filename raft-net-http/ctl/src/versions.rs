@@ -18,12 +18,8 @@ pub(crate) fn table_of_nodes(
         row.push(version.unwrap_or("-").to_owned());
         row
     };
-    let mut text = table(&[heading, &["FRAMEWORK"]].concat(), &Vec::from_iter(rows.map(with_version)));
-    if health.framework_versions.is_empty() {
-        text += "\nThe contacted node is older than 0.1.3, and reports no versions. To see them, name an \
-                 upgraded node with --node.\n";
-    }
-    text + &different_builds(health)
+    table(&[heading, &["FRAMEWORK"]].concat(), &Vec::from_iter(rows.map(with_version)))
+        + &different_builds(health)
 }
 
 fn different_builds(health: &HealthReport) -> String {

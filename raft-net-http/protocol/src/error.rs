@@ -110,24 +110,6 @@ impl ErrorKind {
         ErrorKind::Unknown,
     ];
 
-    /// The kinds of release 0.1.3. The length is a part of the type, so use [`ErrorKind::KINDS`] instead.
-    pub const ALL: [ErrorKind; 14] = [
-        ErrorKind::Invalid,
-        ErrorKind::Unauthenticated,
-        ErrorKind::Forbidden,
-        ErrorKind::Conflict,
-        ErrorKind::Forgotten,
-        ErrorKind::SessionExpired,
-        ErrorKind::AnswerGone,
-        ErrorKind::TooLarge,
-        ErrorKind::ContentType,
-        ErrorKind::WrongCluster,
-        ErrorKind::Overloaded,
-        ErrorKind::Unsupported,
-        ErrorKind::Unavailable,
-        ErrorKind::Unknown,
-    ];
-
     /// Returns the HTTP status of the answer.
     pub fn http_status(self) -> u16 {
         match self {

@@ -14,7 +14,6 @@ mod auth;
 mod batch;
 pub mod changes;
 pub mod cluster;
-mod compat;
 mod describe;
 pub mod error;
 pub mod events;

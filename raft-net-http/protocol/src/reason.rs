@@ -1,5 +1,7 @@
 //! The machine-readable reasons of errors. Clients use them instead of the text of a message.
 
+mod phrases;
+
 use raft_actor::types::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 

@@ -335,6 +335,7 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         if settings.witness {
             return Err(WITNESS.into());
         }
+        settings.check_peers().await?;
         let has_store = matches!(self.machine, Machine::OnDisk(_));
         if has_store || !self.has_storage {
             storage::check_log(&settings)?;

@@ -214,6 +214,7 @@ impl<S: 'static, M: Sharded> ShardedServiceBuilder<S, M> {
         (self, settings) = self.load_settings();
         let (uses_files, settings) = (self.storage.is_none(), for_service(settings));
         logging::start();
+        settings.check_peers().await?;
         let runtime: SharedRuntime = match self.parts.runtime.clone() {
             Some(runtime) => runtime,
             None => {

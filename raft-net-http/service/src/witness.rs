@@ -38,6 +38,9 @@ pub(crate) fn serve_boxed(
 
 async fn serve(settings: &Settings, parts: Parts, on_inbox: Option<OnInbox>) -> ExitCode {
     logging::start();
+    if let Err(error) = settings.check_peers().await {
+        return cannot_start(error);
+    }
     let repair = match storage::repair(settings, &parts, storage::Files::LogAndSnapshots).await {
         Ok(repair) => repair,
         Err(error) => return cannot_start(error),

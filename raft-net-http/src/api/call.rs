@@ -9,7 +9,7 @@ use actix_web::{
 };
 use futures_util::{TryFutureExt, future::LocalBoxFuture};
 use raft_actor::{
-    BatchStateMachine, Config, Consistency, NodeId, Queries, ShardId,
+    BatchStateMachine, Consistency, NodeId, Queries, ShardId,
     internal::{KeyedRequest, without_panic_text},
 };
 use raft_actor_protocol::{
@@ -49,7 +49,6 @@ impl Call {
     /// bytes for `write_received`.
     pub(super) fn write<S: BatchStateMachine>(
         &self,
-        config: &Config,
         body: Body,
     ) -> Result<(Option<KeyedRequest>, S::Command, Bytes), Refusal> {
         let write = match self.request.app_data::<WriteRequests<S::Command>>() {
@@ -59,7 +58,7 @@ impl Call {
                 (Some(key.for_caller(&caller, &body, content)), command, Bytes::new())
             }
             None => {
-                let keyed = self.keyed(config, &body)?;
+                let keyed = self.keyed(&body)?;
                 let received = body.as_ref().ok().filter(|_| matches!(self.format, Format::MessagePack));
                 let received = received.cloned().unwrap_or_default();
                 (keyed, self.decode::<S, _>(body)?, received)
@@ -95,13 +94,7 @@ impl Call {
     }
 
     /// Identifies a request to `/raft/v1/write` by its key and its bytes.
-    fn keyed(&self, config: &Config, body: &Body) -> Result<Option<KeyedRequest>, ApiError> {
-        // Without the setting, earlier releases have accepted a key beside the session that protects a write.
-        if matches!(self.key, Ok(None))
-            || (config.idempotency_key_lifetime.is_none() && self.session()?.is_in_session())
-        {
-            return Ok(None);
-        }
+    fn keyed(&self, body: &Body) -> Result<Option<KeyedRequest>, ApiError> {
         match self.key.as_ref().map_err(ApiError::clone)?.as_ref() {
             Some(_) if self.item.is_some() => {
                 Err(invalid("a batch can't have the header Idempotency-Key; send single requests"))

@@ -135,7 +135,7 @@ impl<S: Sharded> Shared<S> {
 
 async fn write<S: Sharded>(shared: Data<S>, call: Call, body: Body) -> Replied {
     let (shard, session) = (call.shard()?, call.session()?);
-    let (keyed, command, mut received) = call.write::<S>(shared.node.config(), body)?;
+    let (keyed, command, mut received) = call.write::<S>(body)?;
     let command = checked::<S>(command)?;
     if let Some(request) = keyed {
         let own = shared.shard_of(&command).await?;
@@ -151,7 +151,7 @@ async fn write<S: Sharded>(shared: Data<S>, call: Call, body: Body) -> Replied {
     };
     let send = |write| shared.node.write_received(shard, write, mem::take(&mut received));
     let output = session.write_with::<S, _>(command, send).await?;
-    let body = encode_output(call.format, &output_of(&call.request, output)?)?;
+    let body = encode_output(call.format, &output_of(output)?)?;
     Ok(Reply { body, leader: shared.node.leader_of(shard) })
 }
 

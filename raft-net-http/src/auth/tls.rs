@@ -39,8 +39,8 @@ use crate::{
     common::{
         log_limit::LogLimit,
         stream::{Connection, CountingStream, unreachable},
+        temporary::NOT_VALID_YET,
     },
-    compat::NOT_VALID_YET,
 };
 
 const LOG_TARGET: &str = "raft_net_http::tls";

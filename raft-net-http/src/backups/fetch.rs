@@ -22,7 +22,7 @@ use super::{
     location::Location,
     name::Name,
 };
-use crate::compat::MAY_SUCCEED_LATER;
+use crate::common::temporary::MAY_SUCCEED_LATER;
 
 /// The name of a downloaded backup begins with this. The storage ignores hidden files.
 const COPY_PREFIX: &str = ".restore-";

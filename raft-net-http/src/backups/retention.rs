@@ -27,7 +27,7 @@ pub(super) struct Retention {
 }
 
 impl Retention {
-    /// Returns `None` for a node that saves no backups, or runs a release before 0.1.6.
+    /// Returns `None` for a node that saves no backups.
     fn of(evidence: &Evidence) -> Option<Retention> {
         let interval: Duration = parse_duration(evidence.settings.get("backup_interval")?).ok()?;
         let keep: u64 = evidence.settings.get("backup_keep")?.parse().ok()?;

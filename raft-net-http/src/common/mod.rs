@@ -15,3 +15,4 @@ pub(crate) mod next_start;
 pub(crate) mod reactor;
 pub(crate) mod resolver;
 pub(crate) mod stream;
+pub(crate) mod temporary;

@@ -99,7 +99,7 @@ impl Discovery {
 
     /// Returns whether `peer` serves HTTP at `address`.
     async fn greet(&self, peer: NodeId, address: &str, own: (NodeId, &str), http: &HttpTransport) -> bool {
-        // Older releases ignore the greeting, and respond to the request with an error.
+        // A release before 0.1.6 responds only to the request. Health needs its address to report it.
         let headers = [(GREETING_HEADER, own.1), (REQUEST_HEADER, "null")];
         let mut socket = match http.open(peer, address, REQUEST_PATH, &headers, RESPONSE_BYTES_MAX).await {
             Ok((socket, _)) => socket,

@@ -5,6 +5,7 @@
 //! busy, the connection fills up, so a sender that is too fast has to wait.
 
 mod admit;
+mod gate;
 mod links;
 mod progress;
 mod respond;
@@ -27,6 +28,7 @@ use futures_util::{
     future::{AbortHandle, Abortable},
 };
 use raft_actor::{
+    FRAMEWORK_VERSION,
     message::Envelope,
     transport::Inbox,
     types::{ClusterId, NodeId},
@@ -34,6 +36,7 @@ use raft_actor::{
 use tracing::{debug, error, info, warn};
 
 use self::{
+    gate::{Greeted, Unnamed},
     links::Links,
     progress::Progress,
     respond::{Responder, respond},
@@ -45,7 +48,8 @@ use crate::{
     peer::{
         discovery::Discovery,
         handshake::{
-            Channel, DISK_HEADER, FROM_HEADER, Handshake, HandshakeError, LINK_PATH, Process, REQUEST_PATH,
+            Channel, DISK_HEADER, FROM_HEADER, Handshake, HandshakeError, LINK_PATH, Process, RELEASE_HEADER,
+            REQUEST_PATH,
         },
         http_addresses::HttpAddresses,
     },
@@ -123,6 +127,7 @@ pub struct Endpoint {
     /// Set if strangers may [ask to join](super::join) these nodes.
     pub(crate) joinable: Option<Arc<Nodes>>,
     links: Arc<Mutex<Links>>,
+    greeted: Arc<Mutex<std::collections::BTreeMap<Unnamed, Greeted>>>,
     pub(crate) discovery: Arc<Discovery>,
     pub(super) http_addresses: HttpAddresses,
     /// Answers requests of other nodes.
@@ -151,6 +156,7 @@ impl Endpoint {
             is_sharded: None,
             joinable: None,
             links,
+            greeted: Arc::default(),
             discovery: Arc::default(),
             http_addresses: HttpAddresses::default(),
             responder,
@@ -268,6 +274,12 @@ impl Endpoint {
         }
     }
 
+    fn identify(&self, response: &mut HttpResponse) {
+        let headers = response.headers_mut();
+        headers.insert(HeaderName::from_static(FROM_HEADER), HeaderValue::from(self.node.0));
+        headers.insert(HeaderName::from_static(RELEASE_HEADER), HeaderValue::from_static(FRAMEWORK_VERSION));
+    }
+
     /// Registers a new link, which replaces the previous one from the same process.
     fn open(
         &self,
@@ -303,14 +315,22 @@ impl Endpoint {
     async fn receive(
         &self,
         (from, number): (NodeId, u64),
+        mut unnamed: Option<Unnamed>,
         session: &mut Session,
         mut stream: AggregatedMessageStream,
     ) -> LinkEnd {
         loop {
-            let Received { batch, pings, end } = self.receive_batch(from, &mut stream).await;
+            let Received { mut batch, pings, end } = self.receive_batch(from, &mut stream).await;
             // If the sender was removed from the cluster, it receives the reason.
             if let Err(error) = self.accepts_peer(from) {
                 return LinkEnd::Rejected(error);
+            }
+            if let Some(sender) = unnamed.filter(|_| !batch.is_empty()) {
+                match self.screen(sender, &mut batch).await {
+                    Ok(true) => unnamed = None,
+                    Ok(false) => {}
+                    Err(error) => return LinkEnd::Rejected(error),
+                }
             }
             if !batch.is_empty() {
                 if let Err(error) = self.links().note_messages(from, number, &batch) {
@@ -380,8 +400,15 @@ struct Received {
 /// `GET` [`LINK_PATH`]: accepts a link from [`crate::HttpTransport`].
 async fn accept(request: HttpRequest, body: web::Payload, endpoint: web::Data<Endpoint>) -> HttpResponse {
     let channel = Channel::read(request.headers());
-    let checked = endpoint.check(&request, false).and_then(|from| Ok((from, channel?)));
-    let (from, channel) = match checked {
+    let checked = endpoint.check(&request, false).and_then(|from| {
+        let unnamed = endpoint.unnamed(from, request.headers());
+        Ok((
+            from,
+            channel?,
+            unnamed.inspect_err(|error| endpoint.log_rejection(Some(from), error, &request))?,
+        ))
+    });
+    let (from, channel, unnamed) = match checked {
         Ok(checked) => checked,
         Err(error) => {
             return rejection(&error).map_body(|_, answer| close_after(answer, body.into_inner()));
@@ -397,7 +424,7 @@ async fn accept(request: HttpRequest, body: web::Payload, endpoint: web::Data<En
     };
     let bytes_max = endpoint.limits.frame_bytes_max;
     let stream = stream.max_frame_size(bytes_max).aggregate_continuations().max_continuation_size(bytes_max);
-    response.headers_mut().insert(HeaderName::from_static(FROM_HEADER), HeaderValue::from(endpoint.node.0));
+    endpoint.identify(&mut response);
     let disk = endpoint.inbox.disk().map(|(group, incarnation)| format!("{}-{incarnation}", group.0));
     if let Some(Ok(disk)) = disk.map(HeaderValue::try_from) {
         response.headers_mut().insert(HeaderName::from_static(DISK_HEADER), disk);
@@ -412,7 +439,7 @@ async fn accept(request: HttpRequest, body: web::Payload, endpoint: web::Data<En
     }
     rt::spawn(async move {
         let reports = rt::spawn(progress.report(session.clone()));
-        let receive = endpoint.receive((from, number), &mut session, stream);
+        let receive = endpoint.receive((from, number), unnamed, &mut session, stream);
         let end = Abortable::new(receive, registration).await;
         reports.abort();
         endpoint.links().remove(from, number);

@@ -36,7 +36,7 @@ pub(crate) const STREAM_HEADER: &str = "raft-stream";
 /// Marks a request to [`REQUEST_PATH`] with which a node asks to join. It contains the address of that node.
 pub(crate) const JOIN_HEADER: &str = "raft-join";
 
-/// The same for a witness. An older release would ignore an additional header, and add a full member.
+/// The same for a witness.
 pub(crate) const JOIN_WITNESS_HEADER: &str = "raft-join-witness";
 
 /// In a response, the disk of the node that accepts the link: a group, a hyphen, and an incarnation.
@@ -62,6 +62,12 @@ pub const PROCESS_HEADER: &str = "raft-process";
 
 /// Whether the sender is a sharded node: `true` or `false`. Optional.
 pub(crate) const SHARDED_HEADER: &str = "raft-sharded";
+
+/// In requests and responses, the release of the node. Release 0.1.6 and older ones don't send it.
+pub(crate) const RELEASE_HEADER: &str = "raft-release";
+
+/// The refusal of a node without a responder. Before 0.1.6, a greeting also gets it.
+pub(crate) const NO_REQUESTS: &str = "the program of this node does not answer requests of other nodes";
 
 /// Why a link is rejected. The sender receives the error message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -113,12 +119,9 @@ pub enum HandshakeError {
     /// The node is shutting down.
     #[error("this node is shutting down")]
     ShuttingDown,
-    /// The sender runs the first release, which uses the same protocol version for other encodings.
-    #[error(
-        "the request has neither the header {CHANNEL_HEADER} nor {PROCESS_HEADER}, like those of the first \
-         release, which cannot share a cluster with this one; stop all nodes, and upgrade them together"
-    )]
-    FirstRelease,
+    /// The sender runs a release that can't share a cluster with this one.
+    #[error("{}", raft_actor::internal::older_release(&[*.node]))]
+    OlderRelease { node: NodeId },
     /// Only one of the two nodes is sharded, so their group 0 has different state machines.
     #[error(
         "node {sharded} is sharded, but node {other} is not, so they cannot share a cluster; run the same \
@@ -133,7 +136,7 @@ impl HandshakeError {
         match self {
             HandshakeError::Header { .. } | HandshakeError::Channel => StatusCode::BAD_REQUEST,
             HandshakeError::Version { .. }
-            | HandshakeError::FirstRelease
+            | HandshakeError::OlderRelease { .. }
             | HandshakeError::Sharding { .. }
             | HandshakeError::Cluster { .. }
             | HandshakeError::SameId { .. }
@@ -161,7 +164,6 @@ impl Channel {
     /// Reads the header. Without it, the link carries all messages.
     pub(crate) fn read(headers: &HeaderMap) -> Result<Channel, HandshakeError> {
         match headers.get(CHANNEL_HEADER).map(HeaderValue::as_bytes) {
-            None if !headers.contains_key(PROCESS_HEADER) => Err(HandshakeError::FirstRelease),
             None | Some(b"main") => Ok(Channel::Main),
             Some(b"elections") => Ok(Channel::Elections),
             Some(_) => Err(HandshakeError::Channel),
@@ -178,7 +180,7 @@ impl Channel {
 
 /// Identifies a running process, so that a node notices if two processes use the same node id. The header
 /// contains the process id, a hyphen, and the start time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Process {
     /// The process id.
     pub id: u32,
@@ -193,7 +195,7 @@ impl Process {
         Process { id: process::id(), started: u64::try_from(started.as_nanos()).unwrap_or_default() }
     }
 
-    /// Reads the header. Returns `None` if the header is missing, because the sender has an older version.
+    /// Reads the header. Returns `None` if it is missing.
     pub(crate) fn read(headers: &HeaderMap) -> Option<Process> {
         let (id, started) = headers.get(PROCESS_HEADER)?.to_str().ok()?.split_once('-')?;
         Some(Process { id: id.parse().ok()?, started: started.parse().ok()? })

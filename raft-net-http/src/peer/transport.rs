@@ -13,6 +13,7 @@
 //! other node also sends pongs while data arrives, and each of them restarts both timeouts.
 
 mod evidence;
+mod greeting;
 
 use std::{
     future::poll_fn,
@@ -30,6 +31,8 @@ use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use futures_util::{FutureExt, SinkExt, StreamExt};
 use raft_actor::{
+    FRAMEWORK_VERSION,
+    internal::older_release,
     message::Envelope,
     status::Evidence,
     transport::{PeerLink, Transport, TransportError},
@@ -60,7 +63,7 @@ use crate::{
     peer::{
         handshake::{
             CHANNEL_HEADER, CLUSTER_HEADER, Channel, DISK_HEADER, FROM_HEADER, LINK_PATH, PROCESS_HEADER,
-            Process, SHARDED_HEADER, TO_HEADER, VERSION_HEADER,
+            Process, RELEASE_HEADER, SHARDED_HEADER, TO_HEADER, VERSION_HEADER,
         },
         http_addresses::HttpAddresses,
     },
@@ -225,6 +228,7 @@ impl HttpTransport {
             .with_header(FROM_HEADER, self.node.to_string())
             .with_header(TO_HEADER, peer.to_string())
             .with_header(PROCESS_HEADER, self.process.header())
+            .with_header(RELEASE_HEADER, FRAMEWORK_VERSION)
             .with_header(VERSION_HEADER, VERSION.to_string());
         let sharded: Option<(&str, &str)> =
             self.is_sharded.map(|is_sharded| (SHARDED_HEADER, if is_sharded { "true" } else { "false" }));
@@ -259,7 +263,8 @@ impl HttpTransport {
                 format!("the server there accepts WebSockets, but is not node {peer}; check the address");
             return Err(TransportError::Refused { peer, address: address.to_owned(), reason });
         }
-        Ok((socket, Opened { written, disk: disk(response.headers()) }))
+        let names_release: bool = response.headers().contains_key(RELEASE_HEADER);
+        Ok((socket, Opened { written, disk: disk(response.headers()), names_release }))
     }
 }
 
@@ -293,6 +298,7 @@ pub(crate) struct Opened {
     /// The number of bytes that the connection has accepted.
     written: Arc<AtomicU64>,
     disk: Option<(GroupId, u64)>,
+    names_release: bool,
 }
 
 fn disk(headers: &HeaderMap) -> Option<(GroupId, u64)> {
@@ -404,9 +410,13 @@ impl HttpLink {
         channel: Channel,
     ) -> Result<HttpLink, TransportError> {
         let tls_version = transport.tls.as_ref().map(Tls::version);
-        let (socket, Opened { written, disk }) = transport
+        let (socket, Opened { written, disk, names_release }) = transport
             .open(peer, address, LINK_PATH, &[(CHANNEL_HEADER, channel.header())], CONTROL_BYTES_MAX)
             .await?;
+        if !names_release && transport.is_older(peer, address).await? {
+            let reason: String = older_release(&[peer]);
+            return Err(TransportError::Refused { peer, address: address.to_owned(), reason });
+        }
         Ok(HttpLink {
             transport: transport.clone(),
             peer,

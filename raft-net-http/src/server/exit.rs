@@ -11,7 +11,7 @@ use raft_actor::{error::StartError, internal::is_shortage, storage::StorageError
 use rustix::io::Errno;
 use tracing::level_filters::LevelFilter;
 
-use crate::{LogWriter, compat};
+use crate::{LogWriter, common::temporary};
 
 const LOG_TARGET: &str = "raft_net_http::run";
 
@@ -60,7 +60,7 @@ pub(super) fn code_for_failure(reason: &str) -> ExitCode {
 
 /// For example, a machine can boot with a wrong clock, and correct it later.
 pub(crate) fn code_for_refusal(reason: &str) -> u8 {
-    if compat::is_temporary(reason) { EXIT_PORT_BUSY } else { EXIT_REFUSED }
+    if temporary::is_temporary(reason) { EXIT_PORT_BUSY } else { EXIT_REFUSED }
 }
 
 pub(super) fn report(message: &str) {

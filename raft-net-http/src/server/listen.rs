@@ -37,10 +37,10 @@ use super::{
         login_layers::{add_cors_headers, require_login},
     },
     hangup::Credentials,
-    old_clients::avoid_chunks,
     other_server::Running,
     panics::catch_panics,
     timeouts::Timeouts,
+    unchunked::avoid_chunks,
     usual_forms,
 };
 use crate::{

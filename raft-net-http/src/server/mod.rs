@@ -10,7 +10,6 @@ pub(crate) mod exit;
 pub mod guard;
 mod hangup;
 mod listen;
-mod old_clients;
 mod other_server;
 pub(crate) mod panics;
 pub(crate) mod resources;
@@ -20,6 +19,7 @@ mod systemd;
 mod timeouts;
 #[cfg(feature = "tls")]
 mod tls;
+mod unchunked;
 mod usual_forms;
 
 pub use self::{embedded::Embedded, other_server::OtherServer};

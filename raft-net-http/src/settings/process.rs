@@ -41,11 +41,16 @@ pub(super) fn read(
         }
         Ok(settings)
     });
-    read.unwrap_or_else(|error| {
+    let settings: Settings = read.unwrap_or_else(|error| {
         let _ = writeln!(io::stderr(), "{error}");
         let code: u8 = if matches.get_flag("check-config") { EXIT_REFUSED } else { error.exit_code() };
         std::process::exit(code.into())
-    })
+    });
+    if let Err(error) = settings.check_peers_blocking() {
+        let _ = writeln!(io::stderr(), "cannot start: {error}");
+        std::process::exit(EXIT_REFUSED.into());
+    }
+    settings
 }
 
 /// `--help` ends the process before the sources are read, so this checks the names at once.

@@ -91,6 +91,6 @@ fn backlog(levels: &[Level], sightings: &mut Sightings, now: Time) -> Backlog {
         trend.record(level.waiting, level.delivered, level.capacity);
         sightings.insert(level.shard, History { seen, trend });
     }
-    backlog.is_congested = Some(sightings.values().any(|history| history.trend.is_congested()));
+    backlog.is_congested = sightings.values().any(|history| history.trend.is_congested());
     backlog
 }

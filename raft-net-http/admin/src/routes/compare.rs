@@ -66,15 +66,8 @@ async fn ask_all(target: &Target, allows_turns: &Cell<bool>) -> Result<Compared,
             Err(ApiError::new(ErrorKind::Unavailable, format!("it took longer than {DIGEST_TIMEOUT:?}")))
         }),
         false => {
-            let ask = |question| target.ask(node, &members, question, DIGEST_TIMEOUT);
-            match ask(if in_turns { Question::DigestInTurn(time) } else { Question::Digest(time) }).await {
-                // The node runs an older release, which joins no second round.
-                Err(error) if in_turns && error.error == ErrorKind::Unsupported => {
-                    allows_turns.set(false);
-                    ask(Question::Digest(time)).await
-                }
-                outcome => outcome,
-            }
+            let question = if in_turns { Question::DigestInTurn(time) } else { Question::Digest(time) };
+            target.ask(node, &members, question, DIGEST_TIMEOUT).await
         }
     };
     // A witness has no state.
@@ -88,7 +81,7 @@ async fn ask_all(target: &Target, allows_turns: &Cell<bool>) -> Result<Compared,
     }
     // With a large state, the leader digests a later entry, together with a follower that may be slower.
     let deadline = Instant::now() + began.elapsed().min(POLL_MAX);
-    while allows_turns.get() && !compared.is_aligned() && Instant::now() < deadline {
+    while in_turns && !compared.is_aligned() && Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;
         compared.further = target.shared.survey(Some(group)).await.digests(group);
         for digests in compared.further.values_mut() {

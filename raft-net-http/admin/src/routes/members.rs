@@ -17,7 +17,6 @@ use crate::{
 };
 
 pub(crate) async fn change(target: Target, body: Bytes) -> Answer<Members> {
-    // Another node may carry out the change. A question must be ASCII text, and older releases reject URLs.
     let request: MembersChange =
         parse::<MembersChange>(&body)?.normalize(target.shared.endpoint.has_tls())?;
     let takes_votes = !request.remove.is_empty() || !request.demote.is_empty();

@@ -2,11 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use raft_actor::types::{GroupId, NodeId};
+use raft_actor::{
+    internal::{OLDER_RELEASE, ProblemKind, is_older_release, older_release},
+    types::{GroupId, NodeId},
+};
 use serde::{Deserialize, de::DeserializeOwned};
 
 use super::Operator;
-use crate::{ClientError, Cluster, HealthReport, Reason, compat, groups::Overview};
+use crate::{ClientError, Cluster, HealthReport, Reason, groups::Overview};
 
 /// A response with the additional field `health`. `serde(flatten)` can't read maps with numbers as keys.
 struct WithHealth<T>(T, Option<HealthReport>);
@@ -20,17 +23,32 @@ impl<'de, T: DeserializeOwned> Deserialize<'de> for WithHealth<T> {
     }
 }
 
+impl<T> WithHealth<T> {
+    /// Refuses a verdict that overlooks an older node, because a rolling upgrade would rely on it.
+    fn checked(self) -> Result<(T, HealthReport), ClientError> {
+        let Some(health) = self.1.filter(|it| !it.framework_versions.is_empty()) else {
+            return Err(ClientError::OlderRelease {
+                message: format!("the contacted node runs {OLDER_RELEASE}"),
+            });
+        };
+        let older = health.framework_versions.iter().filter(|(_, it)| is_older_release(it.as_deref()));
+        let older: Vec<NodeId> = older.map(|(node, _)| *node).collect();
+        if older.is_empty() || health.problems.iter().any(|it| it.name == ProblemKind::UpgradeNeeded.name()) {
+            return Ok((self.0, health));
+        }
+        Err(ClientError::OlderRelease { message: older_release(&older) })
+    }
+}
+
 impl Operator {
     /// Like [`Operator::cluster`], but also returns the problems and what to do about them. If a node was
     /// removed from the cluster, prefers the response of a member.
     ///
     /// # Errors
     ///
-    /// The same as [`Operator::cluster`].
+    /// The same as [`Operator::cluster`], and [`ClientError::OlderRelease`].
     pub fn cluster_health(&self) -> Result<(Cluster, HealthReport), ClientError> {
-        let WithHealth(mut cluster, health) = self.get_from_member("/raft/v1/cluster", only_group)?;
-        let health = health.unwrap_or_else(|| compat::judge_cluster(&mut cluster));
-        Ok((cluster, health))
+        self.get_from_member("/raft/v1/cluster", only_group)?.checked()
     }
 
     /// Like [`Operator::groups`], but also returns the problems and what to do about them. If a node was
@@ -38,13 +56,9 @@ impl Operator {
     ///
     /// # Errors
     ///
-    /// The same as [`Operator::groups`].
+    /// The same as [`Operator::groups`], and [`ClientError::OlderRelease`].
     pub fn groups_health(&self) -> Result<Option<(Overview, HealthReport)>, ClientError> {
-        let response = self.get_from_member("/raft/v1/groups", all_groups)?;
-        Ok(response.map(|WithHealth(mut overview, health)| {
-            let health = health.unwrap_or_else(|| compat::judge_groups(&mut overview));
-            (overview, health)
-        }))
+        self.get_from_member("/raft/v1/groups", all_groups)?.map(WithHealth::checked).transpose()
     }
 
     /// A removed node can't reach the members, and may not know that it was removed. So if a response has no

@@ -22,7 +22,6 @@ impl Operator {
     ///
     /// Every [`ClientError`] except [`ClientError::Unknown`].
     pub fn backup_header(&self) -> Result<Header, ClientError> {
-        // Release 0.1.2 ignores `header_only`, and sends shards until the connection closes.
         let path: &str = "/raft/v1/backup?stale=true&header_only=true";
         self.repeat(|| {
             let (node, body) = self.http.open(path, Some("application/octet-stream"), self.timeout)?;

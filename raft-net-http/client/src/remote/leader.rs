@@ -253,8 +253,8 @@ impl LeaderSearch {
     }
 }
 
-/// Returns the shards that a node leads, or `[None]` for a leader without shards. An older node has no such
-/// route, and counts as a follower.
+/// Returns the shards that a node leads, or `[None]` for a leader without shards. A node without this route
+/// counts as a follower.
 async fn led_by(node: &RemoteNode) -> Option<Vec<Option<ShardId>>> {
     let response =
         node.request(Request::builder(), IS_LEADER_PATH, node.headers(), Bytes::new()).await.ok()?;

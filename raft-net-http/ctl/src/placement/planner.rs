@@ -18,7 +18,7 @@ use crate::groups::lines;
 /// The shard map refuses further groups.
 const GROUPS_MAX: usize = 1024;
 
-pub(crate) const NEEDS_UPGRADE: &str = "no leader reports a wanted size; upgrade all nodes to 0.1.4 first";
+pub(crate) const NO_WANTED_SIZE: &str = "no leader reports a wanted size; see `raftctl health`";
 
 #[derive(Clone, Debug)]
 pub(super) enum Goal {
@@ -177,7 +177,7 @@ fn drain(layout: &Layout, drained: &BTreeSet<NodeId>, goal: &Goal) -> Result<Pla
     let leaves = |member: &NodeId| drained.contains(&owner(*member));
     check_groups(layout, |id, group| goal.new_size(id).is_some() || group.replicas.keys().any(leaves))?;
     if layout.groups.iter().any(|(id, group)| goal.new_size(*id).is_some() && group.wanted == 0) {
-        return Err(Refusal::NotNow(NEEDS_UPGRADE.to_owned()));
+        return Err(Refusal::NotNow(NO_WANTED_SIZE.to_owned()));
     }
     let mut plan: Plan = Plan::default();
     let is_member =
@@ -276,7 +276,7 @@ fn rebuild(layout: &Layout, nodes: &BTreeSet<NodeId>) -> Result<Plan, Refusal> {
             Some(Replica::Down(problem)) => {
                 return Err(Refusal::NotNow(format!(
                     "{problem}\nif node {node} has lost its data, start it with an empty directory and \
-                     `--join`; with release 0.1.1, use a new id and `raftctl member replace`"
+                     `--join`"
                 )));
             }
             _ => {}

@@ -464,14 +464,14 @@ fn plans_wait_for_a_successor_unless_they_drain_a_node_that_ends_the_succession(
 }
 
 #[test]
-fn resize_refuses_older_leaders_nodes_with_priority_zero_and_the_loss_of_a_quorum() {
+fn resize_refuses_unknown_sizes_nodes_with_priority_zero_and_the_loss_of_a_quorum() {
     let mut model = five_nodes();
     let refusal = |model: &Model, voters, drained: &[u64]| {
         let goal =
             Goal::Resize { voters, group: None, drained: drained.iter().copied().map(NodeId).collect() };
         plan(&model.layout(), &goal).err().map(|it| it.to_string()).unwrap_or_default()
     };
-    assert!(refusal(&model, 5, &[]).contains("upgrade all nodes"));
+    assert!(refusal(&model, 5, &[]).contains("no leader reports a wanted size"));
     model.wanted = model.groups.keys().map(|id| (*id, 3)).collect();
     assert_eq!(refusal(&model, 5, &[]), "");
     model.groups.insert(MAP_GROUP, model.groups[&MAP_GROUP].clone().with_priority(NodeId(5), 0).unwrap());

@@ -38,11 +38,10 @@ pub struct HealthReport {
     /// A short description of each group that has problems.
     pub groups: BTreeMap<GroupId, String>,
     /// The framework's version on each node that has responded, or `None` for a node that is older than
-    /// 0.1.3. Empty if the node that has collected the responses is that old, because it drops the versions.
+    /// 0.1.3.
     #[serde(default)]
     pub framework_versions: BTreeMap<NodeId, Option<String>>,
     /// An id of the executable on each node that has responded. Copies of an executable have the same id.
-    /// Nodes before 0.1.5 neither report it nor pass it on.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub builds: BTreeMap<NodeId, String>,
     /// What each node that [archives its log](raft_actor::Config::log_archive) knows about the archive.
@@ -218,7 +217,6 @@ fn finding(
 ) -> Finding {
     let status = |group: &GroupId| evidence.get(&node).and_then(|evidence| evidence.groups.get(group));
     if groups.iter().all(|id| advice::heals_by_itself(cause, node, &health.groups[id], status(id))) {
-        // With the name of its cause, `raftctl shard rebuild` of an earlier release would interfere.
         let problem: &str = if cause == Cause::LostData { "has lost its data" } else { phrases(cause).0 };
         let mut message =
             format!("Node {node} {problem}. This heals by itself. Keep the other nodes running.");

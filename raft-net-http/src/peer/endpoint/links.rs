@@ -130,7 +130,7 @@ impl Links {
         senders.swap(0, position);
         let Some((sender, others)) = senders.split_first_mut() else { return Ok(()) };
         sender.last_used = Instant::now();
-        // Older releases send these without an incarnation.
+        // These can lack an incarnation.
         let has_disk =
             |it: &&Envelope| !matches!(it.message, Message::ShardRequest(_) | Message::ShardReply(_));
         for envelope in batch.iter().filter(has_disk) {

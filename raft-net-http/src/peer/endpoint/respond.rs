@@ -2,24 +2,19 @@
 
 use std::{pin::pin, time::Duration};
 
-use actix_web::{
-    HttpRequest, HttpResponse,
-    http::header::{HeaderName, HeaderValue},
-    rt, web,
-};
+use actix_web::{HttpRequest, HttpResponse, rt, web};
 use futures_util::future::select;
 use tokio::{sync::mpsc, time::timeout};
 
 use super::{Endpoint, admit::admit, rejection};
 use crate::{
     common::close_after::close_after,
-    peer::handshake::{FROM_HEADER, GREETING_HEADER, JOIN_HEADER, JOIN_WITNESS_HEADER, REQUEST_HEADER},
+    peer::handshake::{GREETING_HEADER, JOIN_HEADER, JOIN_WITNESS_HEADER, NO_REQUESTS, REQUEST_HEADER},
 };
 
 /// If the other node reads no answer for this long, its connection is closed.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
 
-const NO_REQUESTS: &str = "the program of this node does not answer requests of other nodes";
 const NO_JOINS: &str = "it lacks `self_repair`; turn that on, or use `raftctl member add`";
 
 /// Returns the answers to a request. The connection is closed when the sender of this channel is dropped.
@@ -55,7 +50,7 @@ pub(crate) async fn respond(
         Ok(upgraded) => upgraded,
         Err(error) => return error.as_response_error().error_response(),
     };
-    response.headers_mut().insert(HeaderName::from_static(FROM_HEADER), HeaderValue::from(endpoint.node.0));
+    endpoint.identify(&mut response);
     let mut answers: mpsc::Receiver<String> = respond(text.to_owned());
     rt::spawn(async move {
         let mut sender = session.clone();

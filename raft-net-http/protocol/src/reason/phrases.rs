@@ -1,12 +1,12 @@
-//! Stores a [`Reason`] in the text of a message, for what old releases can't carry as a value.
+//! Stores a [`Reason`] in the text of a message, because `ApiError`, `ClientError` and the reports of nodes
+//! have no field for it.
 //!
-//! Nodes of 0.1.1 do not send the field `reason`, and its clients search the messages. Released types such as
-//! `ApiError` and `ClientError` can't get another field. So each reason has a fixed phrase, with which its
-//! message begins. `raft-actor`, `reason.rs` and `Outcome::of` write it, and only [`Reason::of`] reads it.
+//! Each reason has a fixed phrase, with which its message begins. Other releases parse the same phrases.
+//! `raft-actor`, `reason.rs` and `Outcome::of` write them, and only [`Reason::of`] reads them.
 
 use raft_actor::internal;
 
-use crate::reason::Reason;
+use super::Reason;
 
 const PHRASES: [(Reason, &str); 10] = [
     (Reason::GroupRequired, "this program has several Raft groups"),
