@@ -22,7 +22,7 @@ fn start(count: usize) -> Processes {
             "--webhook=stderr",
             "--deployment=rooms-dev",
         ]);
-        command.args(nodes.node_flags(node, count));
+        command.args(nodes.node_flags(node, count).into_iter().filter(|flag| flag != "--join=false"));
         nodes.spawn(node, command).unwrap();
     }
     for address in nodes.addresses() {

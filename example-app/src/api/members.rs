@@ -139,7 +139,7 @@ fn peer_addresses(status: &Status) -> BTreeMap<NodeId, String> {
 }
 
 impl<S: BatchStateMachine> Api<S> {
-    pub(crate) fn member_address(&self, text: &str) -> Result<Address, ParseError> {
+    fn member_address(&self, text: &str) -> Result<Address, ParseError> {
         Address::parse(text)?.with_certificates(self.scheme == "https")?.for_member()
     }
 
@@ -168,7 +168,7 @@ impl<S: BatchStateMachine> Api<S> {
     /// Waits until this node has applied all membership changes acknowledged before this call. Then returns
     /// its status. If this node is not a member, it cannot get newer information, so this method returns the
     /// current status at once.
-    pub(crate) async fn members_now(&self) -> Result<Status, ApiError> {
+    async fn members_now(&self) -> Result<Status, ApiError> {
         let status = self.node.status().await;
         if !status.membership.contains(status.id) {
             return Ok(status);

@@ -4,17 +4,17 @@
 //! the routes for the key-value store.
 
 mod alarms;
-pub(crate) mod body;
-pub(crate) mod error;
+mod body;
+mod error;
 mod keys;
 mod leader;
 mod leases;
 mod maintenance;
-pub(crate) mod members;
+mod members;
 mod outgoing;
 mod own_writes;
 mod response;
-pub(crate) mod routes;
+mod routes;
 mod session;
 mod space;
 mod status;
@@ -58,7 +58,7 @@ pub use self::{
 pub const API_VERSION: &str = "3.5.0";
 
 /// The result of a handler.
-pub(crate) type Answer = Result<HttpResponse, ApiError>;
+type Answer = Result<HttpResponse, ApiError>;
 
 /// If a request has no answer after this time, check whether the other nodes reject this node.
 const REJECTED_AFTER: Duration = Duration::from_millis(500);
@@ -68,8 +68,8 @@ const SUMMARY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The data that the routes about a node and its cluster share.
 pub struct Api<S: BatchStateMachine> {
-    pub(crate) node: Node<S>,
-    pub(crate) cluster_id: ClusterId,
+    node: Node<S>,
+    cluster_id: ClusterId,
     client_addresses: BTreeMap<NodeId, String>,
     /// Asks the members for their client addresses.
     discovery: std::sync::OnceLock<Admin>,
@@ -77,7 +77,7 @@ pub struct Api<S: BatchStateMachine> {
     /// The scheme in the URLs of the members: `http` or `https`.
     scheme: &'static str,
     /// The guard of the routes that observe or control the cluster.
-    pub(crate) guard: RequestGuard,
+    guard: RequestGuard,
     leader: Arc<Leader>,
     /// Whether the other nodes rejected this node at the last check.
     was_rejected: AtomicBool,
@@ -174,12 +174,12 @@ impl<S: BatchStateMachine> Api<S> {
     }
 
     /// Returns the revision and the size of this node's own store.
-    pub(crate) async fn summary(&self) -> Result<Summary, ReadError> {
+    async fn summary(&self) -> Result<Summary, ReadError> {
         self.node.read_with(Consistency::Local, self.summary).await
     }
 
     /// Does the same as [`Api::summary`] for the routes that must respond while the node replays its log.
-    pub(crate) async fn summary_in_time(&self) -> Result<Summary, ReadError> {
+    async fn summary_in_time(&self) -> Result<Summary, ReadError> {
         timeout(SUMMARY_TIMEOUT, self.summary()).await.unwrap_or(Err(ReadError::TimedOut))
     }
 
