@@ -16,7 +16,7 @@ mod view;
 use std::{fs, path::PathBuf};
 
 use board::draw;
-use raft_actor_testkit::script;
+use raft_actor_testkit::internal::script;
 
 use super::book::{pages, report};
 

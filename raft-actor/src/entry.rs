@@ -193,7 +193,7 @@ impl TermMap {
 
     /// Returns the last entry whose index is at most `limit.index` and whose term is at most `limit.term`.
     /// Returns [`LogId::ZERO`] if there is none.
-    pub fn last_within(&self, limit: LogId) -> LogId {
+    pub(crate) fn last_within(&self, limit: LogId) -> LogId {
         let by_index = self.starts.partition_point(|(first, _)| *first <= limit.index);
         let by_term = self.starts.partition_point(|(_, term)| *term <= limit.term);
         let started = by_index.min(by_term);

@@ -14,6 +14,7 @@ pub use crate::{
         feed::FeedHistory,
         survey::{ReplicaContents, StoredReplica},
     },
+    runtime::time::Backoff,
     sessions::keys::KeyedRequest,
     state_machine::{
         allowance::Allowance,
@@ -27,12 +28,24 @@ pub use crate::{
     status::{problems::*, release::*},
 };
 
+pub mod actor {
+    pub use crate::runtime::{actor::*, mailbox::*};
+}
+
+pub mod backup {
+    pub use crate::backup::layout::*;
+}
+
 pub mod joining {
     pub use crate::node::joining::*;
 }
 
 pub mod missing {
     pub use crate::status::missing::*;
+}
+
+pub mod notation {
+    pub use crate::notation::*;
 }
 
 pub mod offline {

@@ -37,7 +37,7 @@ pub mod transport;
 
 // Raft's decisions.
 pub mod core;
-pub mod notation;
+mod notation;
 pub mod observer;
 pub mod trace;
 

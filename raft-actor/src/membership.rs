@@ -370,6 +370,7 @@ impl Membership {
     }
 
     /// Returns a joint configuration of these members and the members of `old` (Raft §6).
+    #[doc(hidden)]
     pub fn enter_joint(mut self, old: &Membership) -> Membership {
         for (node, before) in &old.members {
             let leaving = || Member { role: MemberRole::Leaving, ..before.clone() };
@@ -380,6 +381,7 @@ impl Membership {
     }
 
     /// Returns the members after the end of a joint configuration: the new voters and the learners (Raft §6).
+    #[doc(hidden)]
     pub fn leave_joint(&self) -> Membership {
         let mut after = self.clone();
         after.members.retain(|_, member| member.role != MemberRole::Leaving);
@@ -400,12 +402,14 @@ impl Membership {
     }
 
     /// Returns this membership with another [`genesis`](Membership::genesis).
+    #[doc(hidden)]
     pub fn with_genesis(mut self, genesis: u64) -> Membership {
         self.genesis = genesis;
         self
     }
 
     /// Returns this membership with this incarnation recorded for `node`, if `node` is a member.
+    #[doc(hidden)]
     pub fn with_incarnation(mut self, node: NodeId, incarnation: u64) -> Membership {
         if let Some(member) = self.members.get_mut(&node) {
             member.incarnation = incarnation;
@@ -554,6 +558,7 @@ impl Membership {
     }
 
     /// Returns the members whose incarnation is not recorded yet.
+    #[doc(hidden)]
     pub fn unrecorded(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.members.iter().filter(|(_, member)| member.incarnation == 0).map(|(node, _)| *node)
     }
@@ -617,6 +622,7 @@ impl Membership {
 
     /// Computes the genesis of a cluster with these initial voters, from their ids, priorities and witnesses.
     /// Addresses do not count, because the same address can be written in different ways.
+    #[doc(hidden)]
     pub fn genesis_of_voters(&self) -> u64 {
         let priorities = self.priorities().into_iter().map(|(node, priority)| [node.0, u64::from(priority)]);
         let witnesses = self.witnesses().into_iter().map(|node| [node.0, u64::MAX]);
@@ -626,6 +632,7 @@ impl Membership {
     }
 
     /// Returns whether the members differ from the initial ones. Recorded incarnations do not count.
+    #[doc(hidden)]
     pub fn is_changed(&self) -> bool {
         self.changed
     }
@@ -638,6 +645,7 @@ impl Membership {
     }
 
     /// Returns this membership with another [`version`](Membership::version).
+    #[doc(hidden)]
     pub fn with_version(mut self, version: u32) -> Membership {
         self.version = version;
         self
@@ -645,7 +653,7 @@ impl Membership {
 
     /// Returns whether only the recorded incarnations and the version differ from `before`. The leader
     /// changes these by itself.
-    pub fn has_members_of(&self, before: &Membership) -> bool {
+    pub(crate) fn has_members_of(&self, before: &Membership) -> bool {
         let same = before.clone().with_version(self.version);
         *self == before.nodes().fold(same, |same, node| same.with_incarnation(node, self.incarnation(node)))
     }
@@ -666,6 +674,7 @@ impl Membership {
     }
 
     /// Returns whether so many nodes have refused that a majority is impossible.
+    #[doc(hidden)]
     pub fn is_quorum_impossible(&self, refuses: impl Fn(NodeId) -> bool) -> bool {
         !self.has_quorum(|node| !refuses(node))
     }

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Describes an entry, for example `5@2:x=1`.
-pub fn show_entry(entry: &Entry) -> String {
+pub(crate) fn show_entry(entry: &Entry) -> String {
     match &entry.payload {
         Payload::Command(command) => format!("{}:{}", entry.id, String::from_utf8_lossy(command)),
         Payload::Membership(membership) => format!("{}:members({})", entry.id, show_members(membership)),
@@ -192,7 +192,7 @@ pub fn show_effect(node: NodeId, effect: &Effect) -> String {
 }
 
 /// Describes an input, without the name of the node. Returns `None` for a tick.
-pub fn show_input(node: NodeId, input: &Input) -> Option<String> {
+pub(crate) fn show_input(node: NodeId, input: &Input) -> Option<String> {
     Some(match input {
         Input::Tick => return None,
         Input::Receive { from, message, .. } => format!("receives {}", show_mail(*from, node, message)),

@@ -352,8 +352,8 @@ pub trait StateMachine: Send + 'static {
     /// `Self::default().restore(reader)`, which needs memory for a second copy of the state. The node calls
     /// this function on another thread, while it writes the snapshot.
     ///
-    /// Default: accepts everything. With MessagePack, the node then tests that `restore` exists: at startup,
-    /// it calls `restore` on the initial state with a reader that fails.
+    /// Default: accepts everything. The node then tests that `restore` exists: at startup, it calls
+    /// `restore` on the initial state with a reader that fails.
     ///
     /// # Errors
     ///

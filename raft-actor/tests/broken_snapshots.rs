@@ -11,8 +11,8 @@ use std::{
 };
 
 use raft_actor::{
-    BatchStateMachine, ClusterId, Config, Consistency, Encoding, LogIndex, NodeId, Position, SerdeMachine,
-    Sessions, SnapshotView, StateMachine, StateMachineError,
+    BatchStateMachine, ClusterId, Config, Consistency, LogIndex, NodeId, Position, SerdeMachine, Sessions,
+    SnapshotView, StateMachine, StateMachineError,
     error::SnapshotError,
     runtime::{SharedRuntime, sleep},
     sessions::SessionCommand,
@@ -224,14 +224,10 @@ struct Bank<const RESTORE: u8> {
 const TODO: u8 = 0;
 const REPLACES: u8 = 1;
 const CLEARS_FIRST: u8 = 2;
-/// A program for a release that calls `restore` only with a stored snapshot.
-const FORBIDDEN: u8 = 3;
 
 impl<const RESTORE: u8> StateMachine for Bank<RESTORE> {
     type Command = ();
     type Output = (u64, u64);
-
-    const ENCODING: Encoding = if RESTORE == FORBIDDEN { Encoding::Postcard } else { Encoding::MessagePack };
 
     fn apply(&mut self, _: Position, (): ()) -> (u64, u64) {
         (self.balance, self.limit)
@@ -244,7 +240,7 @@ impl<const RESTORE: u8> StateMachine for Bank<RESTORE> {
 
     fn restore(&mut self, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         match RESTORE {
-            TODO | FORBIDDEN => panic!("not yet implemented"),
+            TODO => panic!("not yet implemented"),
             REPLACES => *self = Bank { balance: serde_json::from_reader(reader)?, limit: 0 },
             _ => {
                 self.balance = 0;
@@ -269,7 +265,7 @@ impl<const BYTES: usize> StateMachine for WithoutRestore<BYTES> {
     }
 }
 
-/// The same mistake with postcard.
+/// The same mistake with `check_snapshot`.
 struct CheckedWithoutRestore;
 
 impl StateMachine for CheckedWithoutRestore {
@@ -333,7 +329,6 @@ fn the_test_of_restore_keeps_the_initial_state() {
     }
     check::<REPLACES>();
     check::<CLEARS_FIRST>();
-    check::<FORBIDDEN>();
 }
 
 struct WithoutSnapshots;

@@ -116,7 +116,12 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         modules: &["internal"],
-        imports: &[DATA, TRAITS, &["node", "sessions", "client", "groups", "shards", "offline"]],
+        imports: &[
+            DATA,
+            TRAITS,
+            BACKUP,
+            &["node", "notation", "sessions", "client", "groups", "shards", "offline"],
+        ],
         reason: "our other crates control a node only through its handles",
     },
 ];

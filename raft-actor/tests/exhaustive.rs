@@ -4,8 +4,8 @@
 
 use raft_actor::{core::Input, types::Term};
 use raft_actor_testkit::{
+    internal::search::{Bounds, Report, search, search_with},
     invariants::COMMITTED_IS_ON_A_QUORUM,
-    search::{Bounds, Report, search, search_with},
     seeds,
 };
 

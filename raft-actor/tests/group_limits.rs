@@ -14,7 +14,7 @@ use raft_actor::{
     StateMachine, StateMachineError,
     entry::SnapshotMeta,
     runtime::{Affinity, BlockingWork, BoxFuture, Runtime, Timer, sleep, timeout},
-    shards::MapChange,
+    shards::{MapChange, MapError},
     storage::{Findings, Scrubber, StorageError},
     types::Time,
 };

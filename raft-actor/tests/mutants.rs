@@ -6,7 +6,7 @@ mod schemata;
 
 use std::{fs, path::Path};
 
-use raft_actor_testkit::mutants::Mutant;
+use raft_actor_testkit::internal::Mutant;
 
 #[test]
 fn every_patch_applies() {

@@ -32,6 +32,11 @@ impl InMemory {
         let network = Network::new(runtime.clone(), 1);
         InMemory { runtime, network }
     }
+
+    async fn check(&mut self) {
+        let stranger = Network::new(self.runtime(), 2).transport(TWO);
+        transport::check_strict(self, &stranger, OMITTED).await;
+    }
 }
 
 #[async_trait]
@@ -70,8 +75,7 @@ impl TransportFixture for InMemory {
 fn the_network_passes_the_transport_suite_on_the_simulator() {
     let simulator = SimRuntime::new(1);
     let mut fixture = InMemory::new(Arc::new(simulator.node("network")));
-    let stranger = Network::new(fixture.runtime(), 2).transport(TWO);
-    simulator.run_until(transport::check_strict(&mut fixture, &stranger, OMITTED));
+    simulator.run_until(fixture.check());
 }
 
 #[test]
@@ -79,12 +83,12 @@ fn the_network_passes_the_transport_suite_with_delays() {
     let simulator = SimRuntime::new(2);
     let mut fixture = InMemory::new(Arc::new(simulator.node("network")));
     fixture.network.delay(Duration::from_millis(1)..=Duration::from_millis(20));
-    simulator.run_until(transport::all(&mut fixture));
+    simulator.run_until(fixture.check());
 }
 
 #[tokio::test]
 async fn the_network_passes_the_transport_suite_on_tokio() {
-    transport::all(&mut InMemory::new(Arc::new(TokioRuntime::current()))).await;
+    InMemory::new(Arc::new(TokioRuntime::current())).check().await;
 }
 
 /// Two nodes on a simulated network, and a link from the first to the second.

@@ -17,7 +17,7 @@ use raft_actor::{
     trace::{Record, TextFormat, Trace, merge},
     types::{NodeId, Role},
 };
-use raft_actor_testkit::{Cluster, SimRuntime, TraceHash};
+use raft_actor_testkit::{Cluster, SimRuntime, internal::TraceHash};
 
 use crate::support::Sum;
 

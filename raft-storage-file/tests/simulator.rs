@@ -71,7 +71,7 @@ fn the_log_follows_the_contract_with_slow_flushes() {
         slow(&runtime, &disk);
         async move || open(&runtime, &disk)
     };
-    log_storage::check(fresh, |future| simulator.run_until(future));
+    log_storage::check_strict(fresh, |future| simulator.run_until(future), &[]);
     assert!(simulator.now().0 > 10_000_000, "flushes take time");
 }
 
@@ -84,7 +84,7 @@ fn snapshots_follow_the_contract_with_slow_flushes() {
         slow(&runtime, &disk);
         move || snapshots(&disk)
     };
-    snapshot_storage::check(fresh, |future| simulator.run_until(future));
+    snapshot_storage::check_strict(fresh, |future| simulator.run_until(future), &[]);
     assert!(simulator.now().0 > 10_000_000, "flushes take time");
 }
 

@@ -3,8 +3,9 @@
 use example_app::store::{AlarmKind, SortOrder, Store, StoreError};
 use raft_actor::{
     BatchStateMachine, GroupId, LogIndex, NodeId, Sessions, ShardId,
-    backup::{BackupReader, Totals, encode_chunk_header},
+    backup::BackupReader,
     entry::Payload,
+    internal::backup::{Totals, encode_chunk_header},
     membership::MemberRole,
     sessions::{SessionCommand, SessionOutput},
     shards::MapChange,

@@ -6,7 +6,8 @@ use std::io::{self, Read, Write};
 use bytes::Bytes;
 
 use super::{
-    BackupReader, CHUNK_BYTES, ChunkWriter, Header, MAGIC, PREFIX_BYTES, checksum_of, invalid, u32_at, u64_at,
+    BackupReader, CHUNK_BYTES, ChunkWriter, Header, invalid,
+    layout::{MAGIC, PREFIX_BYTES, checksum_of, u32_at, u64_at},
 };
 use crate::types::ShardId;
 

@@ -84,6 +84,7 @@ impl Raft {
 
     /// Replaces the seed for all later election timeouts. A state-space search uses this method, so that two
     /// nodes count as equal even if they have used different numbers of random values.
+    #[doc(hidden)]
     pub fn reseed(&mut self, seed: u64) {
         self.protocol.reseed(seed);
     }
@@ -93,7 +94,7 @@ forward! {
     /// Adapts the node to a process with several groups. Each group has its own order of elections, so that
     /// the groups of a lost leader get different new leaders. And all leaders send their heartbeats at the
     /// same time, so that the heartbeats for a peer travel together.
-    pub fn in_group(self, group: GroupId) -> Raft;
+    pub(crate) fn in_group(self, group: GroupId) -> Raft;
     /// Marks this node as one that joins an existing cluster, unlike the initial members. Log entries from
     /// before the node was added then do not apply to it, even if they contain its id.
     pub fn joining(self) -> Raft;
@@ -101,7 +102,7 @@ forward! {
     pub fn with_version(self, version: u32) -> Raft;
     /// Use this if the log no longer contains the entries that the state machine needs next. Call this after
     /// [`Raft::with_snapshots`]. The node then asks the leader for a snapshot.
-    pub fn with_lost_state(self) -> Raft;
+    pub(crate) fn with_lost_state(self) -> Raft;
     /// Adds snapshot storage to the node. `newest` is the newest snapshot in the storage. Before this call,
     /// restore the state machine from that snapshot. The log must not end before the last entry of the
     /// snapshot.
@@ -109,7 +110,7 @@ forward! {
     /// Use this if the state machine has stored its state itself, and the state contains the entries up to
     /// `last`. Call this after [`Raft::with_snapshots`]. The log must contain the next entry, or end at
     /// `last`.
-    pub fn with_applied(self, last: LogIndex) -> Raft;
+    pub(crate) fn with_applied(self, last: LogIndex) -> Raft;
 }
 
 forward! {
@@ -132,11 +133,13 @@ forward! {
     /// Returns the index of the last entry that the state machine has applied.
     pub fn applied_index(&self) -> LogIndex;
     /// Returns the index of the last entry that is on this node's disk.
+    #[doc(hidden)]
     pub fn flushed_index(&self) -> LogIndex;
     /// Returns the last entry of the log. It may not be flushed yet.
     pub fn last_log_id(&self) -> LogId;
     /// Returns the index of the first entry in the log. If the log is empty, this is the index of the next
     /// entry.
+    #[doc(hidden)]
     pub fn first_index(&self) -> LogIndex;
     /// Returns the term of the entry at `index`, or `None` if the log does not contain it.
     pub fn term_at(&self, index: LogIndex) -> Option<Term>;
@@ -145,35 +148,41 @@ forward! {
     pub fn membership(&self) -> &Membership;
     /// Returns the entry that contains the current members, or [`LogId::ZERO`] if they come from neither the
     /// log nor a snapshot.
+    #[doc(hidden)]
     pub fn membership_log_id(&self) -> LogId;
     /// Returns the nodes that this node communicates with, and their addresses.
     /// [`Effect::PeersChanged`](super::Effect::PeersChanged) reports each change of this list.
     pub fn peers(&self) -> &BTreeMap<NodeId, String>;
     /// Returns, for each follower, the index up to which its log matches the log of this node. Empty if this
     /// node is not the leader.
+    #[doc(hidden)]
     pub fn match_indexes(&self) -> impl Iterator<Item = (NodeId, LogIndex)>;
     /// Returns the followers from which this leader has received nothing for `election_timeout_min`.
-    pub fn unresponsive_peers(&self, now: Time) -> Vec<NodeId>;
+    pub(crate) fn unresponsive_peers(&self, now: Time) -> Vec<NodeId>;
     /// Returns the time for new entries. On a node that does not lead, this is the time of the last entry.
+    #[doc(hidden)]
     pub fn cluster_time(&self) -> ClusterTime;
     /// Returns the identity that this node sends with every message.
     pub fn identity(&self) -> SenderIdentity;
     /// Returns why this node rejects messages from `peer` with this identity, or `None` if it accepts them.
+    #[doc(hidden)]
     pub fn identity_mismatch(&self, peer: NodeId, identity: SenderIdentity) -> Option<IdentityMismatch>;
     /// Returns whether the node waits for a snapshot because it has lost its state.
+    #[doc(hidden)]
     pub fn has_lost_state(&self) -> bool;
     /// Returns the newest version of the application's commands that the state machine can apply.
     pub fn version(&self) -> u32;
     /// Returns how long the state machine has been hanging, or `None` if it works. It hangs if it has work,
     /// and makes no progress for `request_timeout`.
-    pub fn apply_stalled_for(&self, now: Time) -> Option<Duration>;
+    pub(crate) fn apply_stalled_for(&self, now: Time) -> Option<Duration>;
     /// Returns the term of this leader once the state machine has applied the first entry of the term. The
     /// state then contains everything that earlier leaders have committed. Returns `None` on all other nodes.
+    #[doc(hidden)]
     pub fn leading_term(&self) -> Option<Term>;
     /// Returns how long the disk has been hanging, or `None` if it works. A disk hangs if writes are pending
     /// and it has completed none of them for the longest election timeout. While its disk hangs, a node does
     /// not start elections. A full disk does not hang.
-    pub fn disk_stalled_for(&self, now: Time) -> Option<Duration>;
+    pub(crate) fn disk_stalled_for(&self, now: Time) -> Option<Duration>;
     /// Returns when the next [`Input::Tick`] is due. An earlier tick does nothing.
     pub fn deadline(&self) -> Time;
 }

@@ -81,7 +81,7 @@ impl<M> Context<M> {
     }
 
     /// Returns whether [`Context::stop`] was called.
-    pub fn is_stopping(&self) -> bool {
+    pub(crate) fn is_stopping(&self) -> bool {
         self.stopping
     }
 

@@ -43,7 +43,7 @@ impl<M> Addr<M> {
     }
 
     /// Sends a message even if the mailbox is full. Use this for replies that the receiver waits for, and for
-    /// messages that have another limit, such as [`Permits`](super::Permits).
+    /// messages that have another limit, such as permits.
     ///
     /// If the actor has stopped, the message is dropped, and so are the reply channels in it.
     pub fn send(&self, message: M) {
@@ -51,7 +51,7 @@ impl<M> Addr<M> {
     }
 
     /// Like [`Addr::send`], but returns the message if the actor has stopped.
-    pub fn send_or_return(&self, message: M) -> Result<(), M> {
+    pub(crate) fn send_or_return(&self, message: M) -> Result<(), M> {
         self.push(message, false).map_err(|(SendError::Full(message) | SendError::Closed(message))| message)
     }
 

@@ -2,16 +2,16 @@
 
 #[cfg(feature = "actix")]
 pub mod actix;
-pub mod actor;
+pub(crate) mod actor;
 #[cfg(any(feature = "actix", feature = "tokio"))]
 mod blocking;
 #[cfg(feature = "tokio-time")]
 mod clock;
-pub mod mailbox;
+pub(crate) mod mailbox;
 mod permits;
 mod scheduling;
 mod slots;
-mod time;
+pub(crate) mod time;
 #[cfg(feature = "tokio")]
 pub mod tokio;
 mod watch;
@@ -36,15 +36,14 @@ pub use self::actix::ActixRuntime;
 #[cfg(feature = "tokio")]
 pub use self::tokio::TokioRuntime;
 pub(crate) use self::{
-    permits::Shares,
+    permits::{Permit, Permits, Shares},
     slots::{Slot, Slots},
-    time::until,
+    time::{Backoff, until},
     watch::{Watch, Watcher},
 };
 pub use self::{
-    permits::{Permit, Permits},
     scheduling::use_batch_scheduling,
-    time::{Backoff, sleep, sleep_until, timeout},
+    time::{sleep, sleep_until, timeout},
     worker::on_worker,
 };
 

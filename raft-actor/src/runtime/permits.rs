@@ -14,7 +14,7 @@ pub(crate) use shares::Shares;
 
 /// A pool of permits. Clones share the pool. Acquiring a permit never waits and takes no lock.
 #[derive(Clone)]
-pub struct Permits(Arc<Pool>);
+pub(crate) struct Permits(Arc<Pool>);
 
 #[derive(Default)]
 struct Pool {
@@ -43,7 +43,7 @@ fn unpack(word: u64) -> (u64, u64) {
 impl Permits {
     /// Creates a pool with at most `count_max` permits for at most `bytes_max` bytes in total. Values above
     /// 16,777,215 permits or 1 TiB have no effect.
-    pub fn new(count_max: u64, bytes_max: u64) -> Permits {
+    pub(crate) fn new(count_max: u64, bytes_max: u64) -> Permits {
         let (count_max, bytes_max) = (count_max.min(COUNT_MAX), bytes_max.min(BYTES_MAX));
         Permits(Arc::new(Pool {
             count_max: count_max.into(),
@@ -53,7 +53,7 @@ impl Permits {
     }
 
     /// Returns a permit for `bytes` bytes, or `None` if that would exceed a limit.
-    pub fn try_acquire(&self, bytes: u64) -> Option<Permit> {
+    pub(crate) fn try_acquire(&self, bytes: u64) -> Option<Permit> {
         let Pool { count_max, bytes_max, in_use, .. } = &*self.0;
         let (count_max, bytes_max) = (count_max.load(Ordering::Relaxed), bytes_max.load(Ordering::Relaxed));
         let more = |word| {
@@ -82,17 +82,17 @@ impl Permits {
     }
 
     /// Returns the number of permits in use.
-    pub fn in_use(&self) -> u64 {
+    pub(crate) fn in_use(&self) -> u64 {
         self.usage().0
     }
 
     /// Returns how often [`Permits::try_acquire`] has returned `None`.
-    pub fn refused(&self) -> u64 {
+    pub(crate) fn refused(&self) -> u64 {
         self.0.shares.as_ref().map_or(self, |shares| &shares.common).0.refused.load(Ordering::Relaxed)
     }
 
     /// Returns the total size of the permits in use, in bytes.
-    pub fn bytes_in_use(&self) -> u64 {
+    pub(crate) fn bytes_in_use(&self) -> u64 {
         self.usage().1
     }
 }
@@ -107,16 +107,9 @@ impl fmt::Debug for Permits {
 
 /// Allows one request to be in flight. Dropping the permit returns it to the pool.
 #[must_use = "dropping the permit returns it to the pool immediately"]
-pub struct Permit {
+pub(crate) struct Permit {
     pool: Arc<Pool>,
     bytes: u64,
-}
-
-impl Permit {
-    /// Returns the size that the permit was acquired for.
-    pub fn bytes(&self) -> u64 {
-        self.bytes
-    }
 }
 
 impl Drop for Permit {

@@ -1,26 +1,27 @@
 #![doc = include_str!("../README.md")]
 
-pub mod bare_cores;
+mod bare_cores;
 pub mod cluster;
 pub mod database;
 mod forward;
+#[doc(hidden)]
+pub mod internal;
 pub mod invariants;
 pub mod linearizability;
 pub mod memory;
-#[doc(hidden)]
-pub mod mutants;
+mod mutants;
 pub mod network;
 pub mod pins;
 pub mod release;
-pub mod script;
-pub mod search;
+mod script;
+mod search;
 pub mod simulation;
 pub mod simulator;
 #[doc(hidden)]
 #[allow(missing_docs, reason = "the module is no part of the stable API")]
 pub mod stored;
 pub mod suite;
-pub mod trace_hash;
+mod trace_hash;
 
 pub use self::{
     cluster::Cluster,
@@ -30,7 +31,6 @@ pub use self::{
     release::Release,
     simulation::{Chance, Coverage, FaultKind, Faults, Operation, ShardedSimulation, Simulation, Workload},
     simulator::{SimNode, SimRuntime},
-    trace_hash::TraceHash,
 };
 
 /// Returns the number of seeds for a random test: `n`, multiplied by the environment variable `TEST_EFFORT`.

@@ -4,8 +4,6 @@ use super::{assert_none, code_of, files};
 
 /// The hidden items whose paths programs rely on.
 const RELEASED: &[&str] = &[
-    // A release has documented them.
-    "pub mod mutants;",
     // An example uses it.
     "pub mod mixed;",
     // An exported macro is always in the root of its crate.

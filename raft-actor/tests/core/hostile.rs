@@ -14,7 +14,7 @@ use raft_actor::{
     },
     types::{HardState, LogId, LogIndex, NodeId, Role, Term, Time},
 };
-use raft_actor_testkit::{bare_cores::Disk, seeds};
+use raft_actor_testkit::{internal::bare_cores::Disk, seeds};
 
 use super::{ONE, TWO, entry, from, voters};
 

@@ -7,7 +7,7 @@ use raft_actor::{
     types::{LogId, LogIndex, NodeId},
 };
 use raft_actor_testkit::{
-    bare_cores::{BareCores, Disk, LogWork},
+    internal::bare_cores::{BareCores, Disk, LogWork},
     seeds,
 };
 

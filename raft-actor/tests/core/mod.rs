@@ -23,7 +23,7 @@ use raft_actor::{
     types::{LogId, LogIndex, NodeId, SenderIdentity, Term},
 };
 use raft_actor_testkit::{
-    bare_cores::{BareCores, Disk, Event},
+    internal::bare_cores::{BareCores, Disk, Event},
     invariants::Violation,
 };
 

@@ -13,7 +13,7 @@ use raft_actor::{
     types::{ClusterTime, LogIndex, NodeId, Role, Term},
 };
 use raft_actor_testkit::{
-    bare_cores::{BareCores, CoreNode, Event},
+    internal::bare_cores::{BareCores, CoreNode, Event},
     seeds,
 };
 

@@ -17,7 +17,8 @@ use raft_actor::{
 };
 use raft_actor_testkit::{
     SimRuntime,
-    suite::runtime::{Check, Host, a_timer_never_fires_early, check_strict},
+    internal::a_timer_never_fires_early,
+    suite::runtime::{Check, Host, check_strict},
 };
 use tokio::sync::oneshot;
 

@@ -13,16 +13,15 @@ use std::{
 
 use actix_rt::{Arbiter, System};
 use raft_actor::{
-    runtime::{
-        ActixRuntime, Affinity, Runtime, SharedRuntime, TokioRuntime,
-        actor::{Actor, Context, start},
-        mailbox::{Addr, SendError},
-    },
+    internal::actor::{Actor, Addr, Context, SendError, start},
+    runtime::{ActixRuntime, Affinity, Runtime, SharedRuntime, TokioRuntime},
     types::GroupId,
 };
 use raft_actor_testkit::{
-    SimRuntime, seeds,
-    suite::runtime::{Check, Host, check_strict, messages_sent_together_arrive_in_few_batches},
+    SimRuntime,
+    internal::messages_sent_together_arrive_in_few_batches,
+    seeds,
+    suite::runtime::{Check, Host, check_strict},
 };
 use tokio::runtime::Builder;
 

@@ -12,12 +12,8 @@ use std::{
 };
 
 use raft_actor::{
-    runtime::{
-        Affinity, Runtime, SharedRuntime,
-        actor::{Actor, Context, start, yield_once},
-        mailbox::Addr,
-        on_worker, sleep, sleep_until,
-    },
+    internal::actor::{Actor, Addr, Context, start, yield_once},
+    runtime::{Affinity, Runtime, SharedRuntime, on_worker, sleep, sleep_until},
     types::Time,
 };
 use raft_actor_testkit::{SimNode, SimRuntime};

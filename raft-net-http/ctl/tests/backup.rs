@@ -4,7 +4,8 @@ use std::{fs, os::unix::fs::PermissionsExt, process::Command};
 
 use raft_actor::{
     NodeId,
-    backup::{BackupReader, Header, Totals},
+    backup::{BackupReader, Header},
+    internal::backup::Totals,
 };
 
 use crate::{run, support::Nodes};

@@ -15,9 +15,9 @@ use std::{
 
 use raft_actor::{
     config::Config,
+    internal::Backoff,
     membership::Membership,
     node::AnyNode,
-    runtime::Backoff,
     transport::Transport,
     types::{ClusterId, LogIndex, NodeId},
 };

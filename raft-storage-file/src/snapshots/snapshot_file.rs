@@ -11,11 +11,12 @@ use std::{
 
 use bytes::Bytes;
 use raft_actor::{
-    backup::{
-        BLOCK_BYTES, CHUNK_BYTES, CHUNK_HEADER_BYTES, FOOTER_BYTES, FORMAT_MAJOR, Footer, Header,
-        HeaderError, PREFIX_BYTES, Totals, encode_chunk_header,
-    },
+    backup::{CHUNK_BYTES, Header},
     entry::SnapshotMeta,
+    internal::backup::{
+        BLOCK_BYTES, CHUNK_HEADER_BYTES, FOOTER_BYTES, FORMAT_MAJOR, Footer, HeaderError, PREFIX_BYTES,
+        Totals, encode_chunk_header,
+    },
     storage::StorageError,
 };
 

@@ -10,8 +10,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use raft_actor::{
     entry::{Entries, Entry, LogState, LogWrite, Payload, SnapshotMeta, SnapshotView},
-    internal::panic_message,
-    runtime::{SharedRuntime, actor::yield_once},
+    internal::{actor::yield_once, panic_message},
+    runtime::SharedRuntime,
     storage::{GroupDamage, GroupStorage, LogStorage, SnapshotStorage, StorageError, Storages},
     types::{ClusterTime, GroupId, LogId, LogIndex, NodeId},
 };

@@ -128,8 +128,8 @@ impl Router {
         reply(if is_write { gone } else { Err(WriteError::Rejected { reason }) }).ok()
     }
 
-    /// Carries out a [`Request::Command`]. It never fails with `Malformed`, which has no reason, and after which
-    /// a sender of release 0.1.6 would repeat the write as a [`Request::Write`].
+    /// Carries out a [`Request::Command`]. It never fails with `Malformed`, which has no reason, and after
+    /// which a sender of release 0.1.6 would repeat the write as a [`Request::Write`].
     pub(super) async fn write_encoded(
         &self,
         replica: &Replica,

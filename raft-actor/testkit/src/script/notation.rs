@@ -1,4 +1,4 @@
-//! Parses the short notation of [`raft_actor::notation`], so scripts can contain messages in the form in
+//! Parses the short notation of the module `notation`, so scripts can contain messages in the form in
 //! which traces show them. An InstallSnapshot message needs more fields than a trace shows: `id=9 last=3@1
 //! members=1,2,3 since=0@0 size=8 offset=4 data=c,d,`.
 

@@ -16,9 +16,9 @@ use crate::{
 };
 use raft_actor::{
     core::Input,
+    internal::notation::{show_mail, show_members},
     membership::Membership,
     message::ReadId,
-    notation::{show_mail, show_members},
     types::{LogIndex, NodeId},
 };
 

@@ -4,8 +4,8 @@ use crate::bare_cores::{CoreNode, Event, SnapshotWork};
 use raft_actor::{
     core::Effect,
     entry::{Entry, SnapshotMeta},
+    internal::notation::{show_effect, show_entries, show_mail, show_members},
     membership::Membership,
-    notation::{show_effect, show_entries, show_mail, show_members},
     status::PeerState,
     types::{LogId, LogIndex, NodeId, Term, Time},
 };

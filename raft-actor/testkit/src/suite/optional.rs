@@ -3,8 +3,10 @@
 use std::{panic::resume_unwind, thread};
 
 use raft_actor::{
-    internal::missing::{METHODS, Method, MissingMethods},
-    runtime::actor::yield_once,
+    internal::{
+        actor::yield_once,
+        missing::{METHODS, Method, MissingMethods},
+    },
     storage::Scrubber,
 };
 

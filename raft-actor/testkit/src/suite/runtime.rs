@@ -1,47 +1,48 @@
 //! Conformance suite for [`Runtime`](raft_actor::runtime::Runtime), including the guarantees that actors rely
 //! on.
 //!
-//! Implement [`Host`] and call [`check_strict`] in a test. Each check of [`all`] is also a function, which
-//! takes a new runtime and panics if the runtime violates the contract. The checks measure time on the
-//! runtime's own clock, with limits that are wide enough for a busy machine.
+//! Implement [`Host`] and call [`check_strict`] in a test. The checks measure time on the runtime's own
+//! clock, with limits that are wide enough for a busy machine.
 
 mod blocking;
-mod mail;
-mod strict;
-mod time;
+pub(crate) mod mail;
+pub(crate) mod time;
 
 use std::{
     marker::PhantomData,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicUsize, Ordering},
+    },
+    thread,
     time::Duration,
 };
 
 use tokio::sync::oneshot;
 
-pub use self::{
+use self::{
     blocking::{
         blocking_work_can_start_on_any_thread, blocking_work_delays_nothing_else,
         blocking_work_needs_no_caller, blocking_work_returns_its_result,
     },
     mail::{
         a_full_mailbox_rejects_messages, actors_of_two_groups_exchange_messages,
-        messages_of_a_sender_arrive_in_order_and_once, messages_sent_together_arrive_in_few_batches,
-        messages_to_itself_arrive_as_one_batch, wake_ups_from_other_threads_are_not_lost,
+        messages_of_a_sender_arrive_in_order_and_once, messages_to_itself_arrive_as_one_batch,
+        wake_ups_from_other_threads_are_not_lost,
     },
-    strict::check_strict,
     time::{
         a_busy_actor_does_not_block_other_tasks, a_timer_can_be_reset, a_timer_never_fires_early,
         deadlines_expire_despite_many_messages, deadlines_expire_despite_many_messages_from_other_threads,
         the_clock_advances_and_random_numbers_differ,
     },
 };
+use super::optional::Lacking;
 use raft_actor::{
-    runtime::{
-        Affinity, BoxFuture, SharedRuntime,
-        actor::{Actor, Context, Exit, start, yield_once},
-        mailbox::{Addr, SendError},
-        sleep, timeout,
+    internal::{
+        actor::{Actor, Addr, Context, Exit, SendError, start, yield_once},
+        missing::Method,
     },
+    runtime::{Affinity, BoxFuture, SharedRuntime, sleep, timeout},
     types::GroupId,
 };
 
@@ -61,12 +62,23 @@ pub trait Host {
     }
 }
 
-/// Checks the required methods. [`check_strict`] checks more.
+/// Checks the contract, and every optional method that is not [`omitted`](crate::suite).
 ///
 /// # Panics
 ///
 /// Panics if the runtime violates the contract. The message describes the problem.
-pub fn all(host: &dyn Host) {
+pub fn check_strict(host: &dyn Host, omitted: &[&str]) {
+    host.run(|runtime| {
+        let year = 1970 + runtime.unix_time().as_secs() / 31_556_952;
+        assert!(
+            (2020..3000).contains(&year),
+            "`unix_time` is the time since 1970, but shows the year {year}"
+        );
+        Box::pin(async {})
+    });
+    if host.threads() && !omitted.contains(&Method::SpawnApart.name()) {
+        host.run(blocked_tasks_delay_no_other_task);
+    }
     let checks: [Check; 14] = [
         messages_of_a_sender_arrive_in_order_and_once,
         messages_to_itself_arrive_as_one_batch,
@@ -157,7 +169,7 @@ fn read(exit: &Mutex<Option<Exit>>) -> Option<Exit> {
 
 /// Checks that a panic stops only the actor that caused it. The mailbox closes, pending replies are dropped,
 /// and the exit status contains the panic message. Other actors keep running.
-pub fn a_panic_stops_one_actor_and_is_reported(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
+fn a_panic_stops_one_actor_and_is_reported(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let (bad, good) = (Addr::new(16), Addr::new(16));
         let exit = reader(&runtime, GROUP, &bad, |batch: &mut Vec<(u64, oneshot::Sender<u64>)>, _| {
@@ -193,7 +205,7 @@ pub fn a_panic_stops_one_actor_and_is_reported(runtime: SharedRuntime) -> BoxFut
 }
 
 /// Checks that a panic in a task does not stop other tasks.
-pub fn a_panic_stops_no_other_task(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
+fn a_panic_stops_no_other_task(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let (go_on, wait) = oneshot::channel::<()>();
         let (done, result) = oneshot::channel();
@@ -211,7 +223,7 @@ pub fn a_panic_stops_no_other_task(runtime: SharedRuntime) -> BoxFuture<'static,
 
 /// Checks that a stopped actor drops its waiting messages with their reply channels, and that its mailbox
 /// rejects new messages.
-pub fn a_stopped_actor_rejects_messages(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
+fn a_stopped_actor_rejects_messages(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let address = Addr::new(16);
         let exit = reader(&runtime, GROUP, &address, |batch: &mut Vec<oneshot::Sender<()>>, context| {
@@ -229,5 +241,32 @@ pub fn a_stopped_actor_rejects_messages(runtime: SharedRuntime) -> BoxFuture<'st
         assert_eq!(read(&exit), Some(Exit::Stopped));
         assert!(address.is_closed() && address.is_empty());
         assert!(matches!(address.try_send(oneshot::channel().0), Err(SendError::Closed(_))));
+    })
+}
+
+fn blocked_tasks_delay_no_other_task(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let lacking = Lacking::default();
+        lacking.defaults.probe(|| runtime.spawn_apart("probe", Box::pin(async {})));
+        lacking.allow_only(&[]);
+        // More tasks than a pool has threads. Each blocks until all of them, and one ordinary task, have run.
+        let count = thread::available_parallelism().map_or(1, usize::from) + 8;
+        let (running, end) = (Arc::new(AtomicUsize::new(0)), runtime.now().after(TIMEOUT / 3));
+        for _ in 0..count {
+            let (running, clock) = (running.clone(), runtime.clone());
+            let task = async move {
+                sleep(&*clock, Duration::from_millis(1)).await;
+                running.fetch_add(1, Ordering::SeqCst);
+                while running.load(Ordering::SeqCst) <= count && clock.now() < end {
+                    thread::sleep(Duration::from_millis(1));
+                }
+            };
+            runtime.spawn_apart("blocked", Box::pin(task));
+        }
+        until(&runtime, "the tasks of `spawn_apart`", || running.load(Ordering::SeqCst) == count).await;
+        let last = running.clone();
+        runtime.spawn("ordinary", GROUP, Box::pin(async move { _ = last.fetch_add(1, Ordering::SeqCst) }));
+        until(&runtime, "an ordinary task", || running.load(Ordering::SeqCst) > count).await;
+        assert!(runtime.now() < end, "a task of `spawn_apart` can block without delaying any other task");
     })
 }

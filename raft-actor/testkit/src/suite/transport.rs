@@ -3,22 +3,26 @@
 //! Implement [`TransportFixture`] for your transport, and call [`check_strict`] in a test. If the transport
 //! violates the contract, the suite panics with a message that names the broken rule.
 
-mod strict;
-
 use std::{
     future::poll_fn,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    task::{Poll, Waker},
+    task::{Context, Poll, Waker},
     time::Duration,
 };
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::{FutureExt, StreamExt, future::Shared, stream::FuturesUnordered};
+use tokio::sync::oneshot;
 
-pub use self::strict::check_strict;
+use super::{
+    optional::Lacking,
+    samples::{self, assert_same},
+};
 use raft_actor::{
     entry::{Entry, Payload, SnapshotMeta},
     error::WriteError,
+    internal::missing::Method,
     membership::{ChangeError, Membership, MembershipChange},
     message::{
         AnnounceAddress, AppendEntries, AppendEntriesReply, AppendOutcome, Envelope, ForwardMembershipChange,
@@ -27,12 +31,16 @@ use raft_actor::{
         RequestVote, RequestVoteReply, ShardMessage, TimeoutNow,
     },
     runtime::{SharedRuntime, sleep, timeout},
+    status::Evidence,
     transport::{Inbox, PeerLink, Transport, TransportError},
     types::{ClusterTime, GroupId, LogId, LogIndex, NodeId, SenderIdentity, Term},
 };
 
 /// How long the suite waits for something that should happen immediately.
 const TIMEOUT: Duration = Duration::from_secs(20);
+
+const FROM: NodeId = NodeId(1);
+const DISK: Option<(GroupId, u64)> = Some((GroupId(7), u64::MAX));
 
 /// Gives the suite access to the transport under test.
 #[async_trait]
@@ -117,8 +125,19 @@ impl Inbox for Collector {
     }
 }
 
-/// Checks the required methods. [`check_strict`] checks more.
-pub async fn all(fixture: &mut impl TransportFixture) {
+/// Checks the contract, every field and every optional method that is not [`omitted`](crate::suite).
+/// Panics if a check fails.
+///
+/// `stranger` is the transport of a node of another cluster, which must not be able to connect. If your
+/// server ignores [`Inbox::closed`] on purpose, omit `"Inbox::closed"`.
+pub async fn check_strict(fixture: &mut impl TransportFixture, stranger: &dyn Transport, omitted: &[&str]) {
+    let mut lacking = Lacking::default();
+    every_field_arrives(fixture).await;
+    only_the_right_node_of_the_cluster_responds(fixture, stranger).await;
+    the_inbox_is_forwarded(fixture, &mut lacking, omitted).await;
+    if !omitted.contains(&Method::PollClosed.name()) {
+        a_link_reports_its_end(fixture, &mut lacking).await;
+    }
     every_kind_of_message_arrives_unchanged(fixture).await;
     messages_arrive_in_order_and_once(fixture).await;
     a_large_batch_arrives_in_order(fixture).await;
@@ -129,10 +148,11 @@ pub async fn all(fixture: &mut impl TransportFixture) {
     connecting_to_an_unused_address_fails_in_time(fixture).await;
     a_broken_connection_returns_errors_and_a_new_one_works(fixture).await;
     a_connection_to_a_frozen_peer_breaks(fixture).await;
+    lacking.allow_only(omitted);
 }
 
 /// Checks that every kind of message arrives unchanged, for several groups.
-pub async fn every_kind_of_message_arrives_unchanged(fixture: &mut impl TransportFixture) {
+async fn every_kind_of_message_arrives_unchanged(fixture: &mut impl TransportFixture) {
     let (from, to) = (NodeId(1), NodeId(101));
     let (mut link, inbox) = open(fixture, from, to).await;
     let sent: Vec<Envelope> = samples()
@@ -154,7 +174,7 @@ pub async fn every_kind_of_message_arrives_unchanged(fixture: &mut impl Transpor
 }
 
 /// Sends many small batches on one link as fast as possible.
-pub async fn messages_arrive_in_order_and_once(fixture: &mut impl TransportFixture) {
+async fn messages_arrive_in_order_and_once(fixture: &mut impl TransportFixture) {
     let (from, to) = (NodeId(1), NodeId(102));
     let (mut link, inbox) = open(fixture, from, to).await;
     let mut batch = Vec::new();
@@ -170,7 +190,7 @@ pub async fn messages_arrive_in_order_and_once(fixture: &mut impl TransportFixtu
 }
 
 /// Sends one batch with more messages than fit into any frame.
-pub async fn a_large_batch_arrives_in_order(fixture: &mut impl TransportFixture) {
+async fn a_large_batch_arrives_in_order(fixture: &mut impl TransportFixture) {
     let (from, to) = (NodeId(1), NodeId(103));
     let (mut link, inbox) = open(fixture, from, to).await;
     let mut batch: Vec<Envelope> = (0..70_000).map(|number| numbered(from, to, number)).collect();
@@ -179,7 +199,7 @@ pub async fn a_large_batch_arrives_in_order(fixture: &mut impl TransportFixture)
 }
 
 /// Sends a command of 8 MiB, and an AppendEntries message with 4,096 entries of 1 KiB each.
-pub async fn large_messages_arrive_unchanged(fixture: &mut impl TransportFixture) {
+async fn large_messages_arrive_unchanged(fixture: &mut impl TransportFixture) {
     let (from, to) = (NodeId(1), NodeId(104));
     let (mut link, inbox) = open(fixture, from, to).await;
     let noise = |bytes: usize, seed: u64| {
@@ -198,7 +218,7 @@ pub async fn large_messages_arrive_unchanged(fixture: &mut impl TransportFixture
 }
 
 /// Checks that the messages of each link arrive in order when two nodes send to the same receiver.
-pub async fn messages_of_two_senders_arrive_in_order(fixture: &mut impl TransportFixture) {
+async fn messages_of_two_senders_arrive_in_order(fixture: &mut impl TransportFixture) {
     let to = NodeId(105);
     let (mut first, inbox) = open(fixture, NodeId(1), to).await;
     let address = fixture.listen(to, inbox.clone()).await;
@@ -216,7 +236,7 @@ pub async fn messages_of_two_senders_arrive_in_order(fixture: &mut impl Transpor
 }
 
 /// Checks that the connection for elections and the other one work at the same time.
-pub async fn a_node_can_open_a_second_connection_for_elections(fixture: &mut impl TransportFixture) {
+async fn a_node_can_open_a_second_connection_for_elections(fixture: &mut impl TransportFixture) {
     let (from, to) = (NodeId(1), NodeId(110));
     let inbox = Collector::new();
     let address = fixture.listen(to, inbox.clone()).await;
@@ -234,7 +254,7 @@ pub async fn a_node_can_open_a_second_connection_for_elections(fixture: &mut imp
 
 /// Checks that a node rejects a link that was meant for a different node. This happens if an address was
 /// reassigned.
-pub async fn a_connection_to_the_wrong_node_is_rejected(fixture: &mut impl TransportFixture) {
+async fn a_connection_to_the_wrong_node_is_rejected(fixture: &mut impl TransportFixture) {
     let inbox = Collector::new();
     let address = fixture.listen(NodeId(106), inbox.clone()).await;
     let transport = fixture.transport(NodeId(1));
@@ -244,7 +264,7 @@ pub async fn a_connection_to_the_wrong_node_is_rejected(fixture: &mut impl Trans
 }
 
 /// Checks that connecting to an address without a node fails within the deadline.
-pub async fn connecting_to_an_unused_address_fails_in_time(fixture: &mut impl TransportFixture) {
+async fn connecting_to_an_unused_address_fails_in_time(fixture: &mut impl TransportFixture) {
     let transport = fixture.transport(NodeId(1));
     let address = fixture.nowhere();
     let limit = fixture.connect_deadline() + Duration::from_secs(1);
@@ -258,7 +278,7 @@ pub async fn connecting_to_an_unused_address_fails_in_time(fixture: &mut impl Tr
 }
 
 /// Checks a link while the process of its peer stops and starts again.
-pub async fn a_broken_connection_returns_errors_and_a_new_one_works(fixture: &mut impl TransportFixture) {
+async fn a_broken_connection_returns_errors_and_a_new_one_works(fixture: &mut impl TransportFixture) {
     let (from, to) = (NodeId(1), NodeId(108));
     let (mut link, inbox) = open(fixture, from, to).await;
     link.send(&mut vec![numbered(from, to, 0)]).await.expect("the connection works");
@@ -291,7 +311,7 @@ pub async fn a_broken_connection_returns_errors_and_a_new_one_works(fixture: &mu
 }
 
 /// Checks that a link breaks if its peer stops reading, usually in the middle of a message.
-pub async fn a_connection_to_a_frozen_peer_breaks(fixture: &mut impl TransportFixture) {
+async fn a_connection_to_a_frozen_peer_breaks(fixture: &mut impl TransportFixture) {
     let (from, to) = (NodeId(1), NodeId(109));
     let (mut link, inbox) = open(fixture, from, to).await;
     link.send(&mut vec![numbered(from, to, 0)]).await.expect("the connection works");
@@ -502,4 +522,116 @@ async fn within<T>(fixture: &impl TransportFixture, limit: Duration, work: impl 
     outcome.unwrap_or_else(|| {
         panic!("a transport must return an error within {limit:?}, whatever the peer does")
     })
+}
+
+async fn every_field_arrives(fixture: &mut impl TransportFixture) {
+    let to = NodeId(114);
+    let (mut link, inbox) = open(fixture, FROM, to).await;
+    // The groups of one batch have different identities.
+    let envelope = |(number, message): (u32, _)| {
+        let identity = SenderIdentity { incarnation: !u64::from(number), genesis: u64::from(number) << 58 };
+        Envelope { group: GroupId(number << 26), from: FROM, to, identity, message }
+    };
+    let messages = samples().into_iter().chain(samples::messages());
+    let sent = Vec::from_iter((0..).zip(messages).map(envelope));
+    link.send(&mut sent.clone()).await.expect("a connection accepts every kind of message");
+    assert_same(&received(fixture, &inbox, sent.len()).await, &sent, "every field of an envelope arrives");
+}
+
+async fn only_the_right_node_of_the_cluster_responds(
+    fixture: &mut impl TransportFixture,
+    stranger: &dyn Transport,
+) {
+    let address = fixture.listen(NodeId(111), Collector::new()).await;
+    let own = fixture.transport(FROM);
+    for (transport, to, who) in [
+        (stranger, NodeId(111), "belongs to another cluster"),
+        (&*own, NodeId(999), "is not the requested node"),
+    ] {
+        let main = within(fixture, TIMEOUT, transport.connect(to, &address)).await;
+        assert!(main.is_err(), "`connect` fails if the other side {who}");
+        // A simulated stranger may be on another network, where indeed nothing listens.
+        let is_mistaken = to == NodeId(999) && matches!(main, Err(TransportError::NotListening { .. }));
+        assert!(!is_mistaken, "`NotListening` means that nothing listens at the address");
+        let elections = within(fixture, TIMEOUT, transport.connect_for_elections(to, &address)).await;
+        assert!(elections.is_err(), "`connect_for_elections` fails if the other side {who}");
+        let evidence = within(fixture, TIMEOUT, transport.evidence(to, &address)).await;
+        assert!(evidence.is_err(), "`evidence` fails if the other side {who}");
+    }
+}
+
+/// An inbox that implements every optional method.
+struct FullInbox {
+    evidence: Mutex<Evidence>,
+    closed: Shared<oneshot::Receiver<()>>,
+}
+
+#[async_trait]
+impl Inbox for FullInbox {
+    fn deliver(&self, _: Vec<Envelope>) {}
+
+    async fn closed(&self) {
+        let _ = self.closed.clone().await;
+    }
+
+    async fn evidence(&self) -> Evidence {
+        self.evidence.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn disk(&self) -> Option<(GroupId, u64)> {
+        DISK
+    }
+}
+
+async fn the_inbox_is_forwarded(
+    fixture: &mut impl TransportFixture,
+    lacking: &mut Lacking,
+    omitted: &[&str],
+) {
+    let (to, (close, closed)) = (NodeId(112), oneshot::channel());
+    let inbox = Arc::new(FullInbox { evidence: Mutex::default(), closed: closed.shared() });
+    let address = fixture.listen(to, inbox.clone()).await;
+    let (transport, runtime) = (fixture.transport(FROM), fixture.runtime());
+    let mut link = connect(fixture, FROM, to, &address).await;
+    assert!([DISK, None].contains(&link.disk()), "`PeerLink::disk` returns `Inbox::disk` of the peer");
+    lacking.add_if(link.disk().is_none(), Method::Disk);
+    if let Some(reached) = link.address().map(str::to_owned) {
+        let again = within(fixture, TIMEOUT, transport.connect(to, &reached)).await;
+        link = again.expect("`PeerLink::address` returns an address of the peer");
+    }
+    for sample in [samples::evidence(), Evidence::default()] {
+        *inbox.evidence.lock().unwrap_or_else(PoisonError::into_inner) = sample.clone();
+        let found =
+            within(fixture, TIMEOUT, lacking.defaults.watch(|| transport.evidence(to, &address))).await;
+        let name = Method::Evidence.name();
+        if !omitted.contains(&name) && !lacking.defaults.names().contains(name) {
+            let rule = "`Transport::evidence` returns every field of the peer's current `Inbox::evidence`";
+            assert_same(&found.expect(rule), &sample, rule);
+        }
+    }
+    if !omitted.contains(&"Inbox::closed") {
+        let _ = close.send(());
+        let broken = timeout(&*runtime, TIMEOUT, async {
+            while link.send(&mut vec![numbered(FROM, to, 0)]).await.is_ok() {
+                sleep(&*runtime, Duration::from_millis(10)).await;
+            }
+        });
+        broken.await.expect("when `Inbox::closed` returns, the transport closes its connections");
+    }
+    fixture.stop(to).await;
+}
+
+async fn a_link_reports_its_end(fixture: &mut impl TransportFixture, lacking: &mut Lacking) {
+    let (to, runtime) = (NodeId(113), fixture.runtime());
+    let (mut link, _inbox) = open(fixture, FROM, to).await;
+    let early = lacking.defaults.probe(|| link.poll_closed(&mut Context::from_waker(Waker::noop())));
+    assert!(early.is_pending(), "`poll_closed` is pending while the peer runs");
+    if !lacking.defaults.names().contains(Method::PollClosed.name()) {
+        // With a waker of its own, the link is polled again only if it wakes its task.
+        let mut closed = FuturesUnordered::from_iter([poll_fn(|task| link.poll_closed(task))]);
+        assert!(closed.next().now_or_never().is_none(), "`poll_closed` is pending while the peer runs");
+        fixture.stop(to).await;
+        let error = timeout(&*runtime, TIMEOUT, closed.next()).await;
+        assert!(error.is_some(), "`poll_closed` wakes its task, and is ready when the peer has stopped");
+    }
 }

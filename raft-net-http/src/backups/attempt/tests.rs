@@ -1,8 +1,8 @@
 use std::{cell::Cell, fs, io::Read};
 
 use raft_actor::{
-    backup::Totals,
     entry::SnapshotMeta,
+    internal::backup::Totals,
     types::{LogId, NodeId},
 };
 use tempfile::TempDir;

@@ -12,7 +12,7 @@ use std::{
     process::{Command, ExitCode, Output},
 };
 
-use raft_actor_testkit::mutants::{FOLDER, Mutant};
+use raft_actor_testkit::internal::{FOLDER, Mutant};
 
 const USAGE: &str = "\
 Puts each known bug into a copy of the sources, and checks that a test finds it

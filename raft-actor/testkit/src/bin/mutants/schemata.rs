@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, io};
 
-use raft_actor_testkit::mutants::Mutant;
+use raft_actor_testkit::internal::Mutant;
 
 /// The environment variable with the name of the active bug. Child processes of a test inherit it.
 pub(crate) const VARIABLE: &str = "MUTANT";

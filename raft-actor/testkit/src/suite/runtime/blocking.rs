@@ -15,7 +15,7 @@ use raft_actor::runtime::{BoxFuture, SharedRuntime, on_worker, sleep, timeout};
 
 /// Checks that the caller gets the result of blocking work, and that a panic ends only the work that caused
 /// it.
-pub fn blocking_work_returns_its_result(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
+pub(super) fn blocking_work_returns_its_result(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let panicking = runtime.blocking("panicking", Box::new(|| panic!("this panic is part of the test")));
         assert_eq!(timeout(&*runtime, TIMEOUT, panicking).await, Some(()), "a panic is the end of the work");
@@ -27,7 +27,7 @@ pub fn blocking_work_returns_its_result(runtime: SharedRuntime) -> BoxFuture<'st
 }
 
 /// Checks that blocking work runs even if its future is dropped.
-pub fn blocking_work_needs_no_caller(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
+pub(super) fn blocking_work_needs_no_caller(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let has_run = Arc::new(AtomicBool::new(false));
         let seen = has_run.clone();
@@ -37,7 +37,7 @@ pub fn blocking_work_needs_no_caller(runtime: SharedRuntime) -> BoxFuture<'stati
 }
 
 /// Checks that tasks and timers continue while work blocks its thread, and that other work runs in parallel.
-pub fn blocking_work_delays_nothing_else(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
+pub(super) fn blocking_work_delays_nothing_else(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let (go, wait) = mpsc::channel();
         let blocked = runtime.blocking("blocked", Box::new(move || _ = wait.recv_timeout(TIMEOUT)));
@@ -51,7 +51,7 @@ pub fn blocking_work_delays_nothing_else(runtime: SharedRuntime) -> BoxFuture<'s
 }
 
 /// Checks that a thread that does not belong to the runtime can start blocking work.
-pub fn blocking_work_can_start_on_any_thread(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
+pub(super) fn blocking_work_can_start_on_any_thread(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let has_run = Arc::new(AtomicBool::new(false));
         let (seen, there) = (has_run.clone(), runtime.clone());

@@ -13,18 +13,16 @@ use tokio::sync::oneshot;
 
 use super::{GROUP, LARGE, TIMEOUT, read, reader, until};
 use raft_actor::{
-    runtime::{
-        Affinity, BoxFuture, SharedRuntime,
-        actor::{Exit, yield_once},
-        mailbox::{Addr, BATCH_MAX, SendError},
-        timeout,
-    },
+    internal::actor::{Addr, BATCH_MAX, Exit, SendError, yield_once},
+    runtime::{Affinity, BoxFuture, SharedRuntime, timeout},
     types::GroupId,
 };
 
 /// Checks that messages from four tasks, 2,000 from each, arrive exactly once and in the order in which each
 /// task sent them.
-pub fn messages_of_a_sender_arrive_in_order_and_once(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
+pub(super) fn messages_of_a_sender_arrive_in_order_and_once(
+    runtime: SharedRuntime,
+) -> BoxFuture<'static, ()> {
     const SENDERS: u64 = 4;
     const EACH: u64 = 2_000;
     Box::pin(async move {
@@ -65,7 +63,7 @@ pub fn messages_of_a_sender_arrive_in_order_and_once(runtime: SharedRuntime) -> 
 
 /// Checks that messages that an actor sends to itself during one run arrive as one batch, split only at
 /// [`BATCH_MAX`].
-pub fn messages_to_itself_arrive_as_one_batch(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
+pub(super) fn messages_to_itself_arrive_as_one_batch(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let address = Addr::new(LARGE);
         let sizes = Arc::new(Mutex::new(Vec::new()));
@@ -115,7 +113,7 @@ pub fn messages_sent_together_arrive_in_few_batches(runtime: SharedRuntime) -> B
 
 /// Checks a full mailbox: `try_send` returns the message immediately, `send` still adds it, and no message is
 /// lost.
-pub fn a_full_mailbox_rejects_messages(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
+pub(super) fn a_full_mailbox_rejects_messages(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let address = Addr::new(2);
         assert_eq!(address.try_send(1), Ok(()));
@@ -138,7 +136,7 @@ pub fn a_full_mailbox_rejects_messages(runtime: SharedRuntime) -> BoxFuture<'sta
 }
 
 /// Checks that actors of two groups can exchange messages: they take turns counting to 1,000.
-pub fn actors_of_two_groups_exchange_messages(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
+pub(super) fn actors_of_two_groups_exchange_messages(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let addresses = [Addr::new(4), Addr::new(4)];
         let reached = Arc::new(AtomicU64::new(0));
@@ -161,7 +159,7 @@ pub fn actors_of_two_groups_exchange_messages(runtime: SharedRuntime) -> BoxFutu
 
 /// Checks that no wake-up is lost: a thread and an actor wake each other 500 times, and each sleeps while
 /// the other works.
-pub fn wake_ups_from_other_threads_are_not_lost(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
+pub(super) fn wake_ups_from_other_threads_are_not_lost(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let address = Addr::new(4);
         reader(&runtime, GROUP, &address, |batch: &mut Vec<(u64, mpsc::Sender<u64>)>, _| {

@@ -17,12 +17,8 @@ use tokio::sync::oneshot;
 
 use super::{Closure, GROUP, LARGE, TIMEOUT, read, reader, until};
 use raft_actor::{
-    runtime::{
-        Affinity, BoxFuture, SharedRuntime,
-        actor::{Context, start, yield_once},
-        mailbox::Addr,
-        sleep, timeout,
-    },
+    internal::actor::{Addr, Context, start, yield_once},
+    runtime::{Affinity, BoxFuture, SharedRuntime, sleep, timeout},
     types::Time,
 };
 
@@ -45,7 +41,7 @@ fn ticker(runtime: &SharedRuntime, address: &Addr<u64>, period: Duration) -> Arc
 
 /// Checks that an actor does not monopolize its thread if it always has messages, because each batch creates
 /// the next one.
-pub fn a_busy_actor_does_not_block_other_tasks(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
+pub(super) fn a_busy_actor_does_not_block_other_tasks(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let address = Addr::new(LARGE);
         let over = Arc::new(AtomicBool::new(false));
@@ -106,7 +102,7 @@ async fn count_ticks(
 
 /// Checks that a deadline of 10 ms keeps expiring, both in an actor that other tasks flood with messages and
 /// in an idle actor next to it.
-pub fn deadlines_expire_despite_many_messages(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
+pub(super) fn deadlines_expire_despite_many_messages(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let start = runtime.now();
         let (flooded, idle) = (Addr::new(1 << 14), Addr::new(16));
@@ -128,7 +124,7 @@ pub fn deadlines_expire_despite_many_messages(runtime: SharedRuntime) -> BoxFutu
 }
 
 /// The same check with a flood from threads outside the runtime.
-pub fn deadlines_expire_despite_many_messages_from_other_threads(
+pub(super) fn deadlines_expire_despite_many_messages_from_other_threads(
     runtime: SharedRuntime,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
@@ -180,7 +176,7 @@ pub fn a_timer_never_fires_early(runtime: SharedRuntime) -> BoxFuture<'static, (
 
 /// Checks that a timer can be moved to a later or earlier time, and set again after it has fired. A timer
 /// that was never set never fires.
-pub fn a_timer_can_be_reset(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
+pub(super) fn a_timer_can_be_reset(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
     let after =
         |runtime: &SharedRuntime, milliseconds| runtime.now().after(Duration::from_millis(milliseconds));
     Box::pin(async move {
@@ -211,7 +207,7 @@ pub fn a_timer_can_be_reset(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
 }
 
 /// Checks that the clock never goes backwards, and that random numbers differ.
-pub fn the_clock_advances_and_random_numbers_differ(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
+pub(super) fn the_clock_advances_and_random_numbers_differ(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let (start, mut last) = (runtime.now(), runtime.now());
         for _ in 0..100 {
