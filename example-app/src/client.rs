@@ -2,7 +2,7 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use raft_actor_client::{ClientError, HttpClient};
-use raftctl::table::table;
+use raftctl::internal::table;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

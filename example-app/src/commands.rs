@@ -22,9 +22,12 @@ use raft_net_http::{
     settings::{self, Sources, command_with_settings},
 };
 use raftctl::{
-    Failure, Printable,
-    dev::{self, Plan},
-    wants_json,
+    Failure,
+    internal::{
+        Printable,
+        dev::{self, Plan},
+        wants_json,
+    },
 };
 
 use crate::{

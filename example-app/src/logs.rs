@@ -7,7 +7,7 @@ use std::{
 
 use raft_actor::types::NodeId;
 use raft_net_http::LogWriter;
-use raftctl::Printable;
+use raftctl::internal::Printable;
 use tracing_subscriber::{
     EnvFilter,
     fmt::{

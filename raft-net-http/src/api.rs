@@ -37,7 +37,8 @@ use raft_actor::{
 use raft_actor_protocol::{
     ApiError,
     error::ErrorKind,
-    requests::{CLUSTER_HEADER, GROUP_HEADER, OpenSession, OpenedSession, SESSION_PATH},
+    internal::SESSION_PATH,
+    requests::{CLUSTER_HEADER, GROUP_HEADER, OpenSession, OpenedSession},
 };
 use serde::Serialize;
 
@@ -51,7 +52,6 @@ use self::{
     session::{LimitsMax, header},
 };
 pub use self::{
-    format::from_json,
     session::SessionHeaders,
     shard_write::{ShardHeader, submit_sharded},
     shards::ShardApi,

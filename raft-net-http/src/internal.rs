@@ -18,9 +18,10 @@ pub use crate::{
         failure::Refusal,
         head::{get_or_head, head_of_stream},
     },
-    peer::{beside_http::BesideHttp, http_addresses::HttpAddresses},
+    peer::{beside_http::BesideHttp, http_addresses::HttpAddresses, requests::Answers},
     server::{
         Embedded, OtherServer,
+        connections::raise_open_files_limit,
         guard::{
             anonymous::Anonymous,
             body::BodyBytesMax,
@@ -30,6 +31,7 @@ pub use crate::{
             origin::is_same_origin,
             public::PublicPaths,
         },
+        resources::{ResourceLevels, Resources},
     },
     settings::removed::judge_removed_setting,
 };

@@ -3,17 +3,15 @@
 //! # How it works
 //!
 //! Each node opens one long-lived connection to every other node, a *link*, and sends all its messages on it,
-//! including replies. A link starts with an HTTP/1.1 request to [`LINK_PATH`], which upgrades it to a
+//! including replies. A link starts with an HTTP/1.1 request to `/raft/v1/link`, which upgrades it to a
 //! WebSocket. Each WebSocket message contains a batch of Raft messages, for any number of groups.
 //!
 //! * [`transport`] opens links. It also notices when the other node no longer responds.
 //! * [`endpoint`] accepts links in an actix-web application, and passes the messages to the node.
-//! * [`requests`] lets one node ask another one, for example for its status.
 //! * [`api`] has routes for clients in other processes.
-//! * [`handshake`] describes the headers of the request, and the reasons to reject it.
 //! * [`wire`] describes the bytes of a batch.
-//! * [`guard`] and [`connections`] protect the routes of the application: against requests from web pages,
-//!   endless request bodies, and clients that use up memory or file descriptors.
+//! * [`guard`] protects the routes of the application against requests from web pages, endless request
+//!   bodies, and clients that use up memory.
 //! * [`run()`] starts the HTTP servers of a node, and stops everything in the right order.
 //! * [`LogWriter`] keeps the reader of the log from blocking a node.
 //! * With the feature `tls`, [`Tls`] encrypts all connections, and identifies nodes and clients.
@@ -45,14 +43,10 @@ pub use common::log_writer::LogWriter;
 pub use nodes::Nodes;
 pub use peer::{
     endpoint::{self, Endpoint},
-    handshake::{self, LINK_PATH},
-    requests,
     transport::{self, HttpTransport},
 };
 pub use server::{
-    connections,
     guard::{self, RequestGuard},
-    resources::{ResourceLevels, Resources},
     run::{self, Listen, cannot_start, run},
 };
 #[cfg(feature = "settings")]

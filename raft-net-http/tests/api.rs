@@ -387,8 +387,7 @@ async fn a_forgotten_write_may_have_been_applied() {
     };
     let [_, _, retry] = [1, 2000, 1].map(|sequence| write(JSON, sequence, r#"{"Add":"one"}"#));
     assert!(retry.contains("forgotten") && retry.contains(r#""done":"maybe""#), "{retry}");
-    // The Rust client of the last release would not recognize the error with `maybe`.
     let retry = write("content-type: application/postcard\r\n", 1, "\u{1}");
-    assert!(retry.contains("forgotten") && retry.contains(r#""done":"no""#), "{retry}");
+    assert!(retry.contains("forgotten") && retry.contains(r#""done":"maybe""#), "{retry}");
     node.shutdown().await;
 }

@@ -16,7 +16,7 @@ use raft_actor::{
 };
 use raft_actor_testkit::suite::transport::Collector;
 use raft_harness::http;
-use raft_net_http::{Endpoint, FrameLimits, HttpTransport, LINK_PATH};
+use raft_net_http::{Endpoint, FrameLimits, HttpTransport};
 use tokio::time::{sleep, timeout};
 use tokio_tungstenite::{
     WebSocketStream, client_async,
@@ -24,7 +24,7 @@ use tokio_tungstenite::{
 };
 
 use crate::support::{
-    CLUSTER, HANDSHAKE, ONE, PATIENCE, Server, TWO, error_of, large, numbered, received, transport,
+    CLUSTER, HANDSHAKE, LINK_PATH, ONE, PATIENCE, Server, TWO, error_of, large, numbered, received, transport,
 };
 
 /// Returns why the server rejects a link to `peer`.
@@ -83,7 +83,7 @@ fn a_request_with_invalid_headers_is_rejected_with_a_reason() {
         (String::new(), "400", "header raft-protocol-version must be a decimal number"),
         (HANDSHAKE.replace("node: 1", "node: one"), "400", "header raft-from-node must be a decimal number"),
         (HANDSHAKE.replace("node: 1", "node: 0"), "400", "a node id must be at least 1"),
-        (HANDSHAKE.replace("raft-channel: main\r\n", ""), "409", "stop all nodes, and upgrade them together"),
+        (HANDSHAKE.replace("raft-release", "other"), "409", "node 1 runs a release before 0.1.6"),
         (HANDSHAKE.to_owned(), "400", ""),
     ];
     for (headers, status, reason) in cases {

@@ -10,9 +10,9 @@ use std::{
 use actix_web::web;
 use bytes::Bytes;
 use raft_actor_testkit::suite::transport::Collector;
-use raft_net_http::{Endpoint, LINK_PATH, RequestGuard};
+use raft_net_http::{Endpoint, RequestGuard};
 
-use crate::support::{CLUSTER, HANDSHAKE, PATIENCE, Server, TWO};
+use crate::support::{CLUSTER, HANDSHAKE, LINK_PATH, PATIENCE, Server, TWO};
 
 /// The server's own addresses, which it accepts as host names.
 const ADDRESSES: [&str; 2] = ["db1.example.org:7001", "10.0.0.1:7001"];

@@ -10,6 +10,7 @@ mod groups;
 mod guard;
 mod parsers;
 mod process;
+mod releases;
 mod requests;
 mod secrets;
 mod serde_types;

@@ -5,11 +5,12 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering},
 };
 
+use futures_util::FutureExt;
 use raft_actor::{ClientConfig, Node, Position, Queries, SerdeMachine, Sessions, StateMachine};
 use raft_actor_client::connect;
 use raft_actor_testkit::memory::MemoryLog;
 use raft_harness::shapes::{Shelf, shapes};
-use raft_net_http::{Api, Endpoint, HttpTransport, api::from_json};
+use raft_net_http::{Api, Endpoint, HttpTransport, api::Failure, internal::JsonRules};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
@@ -267,4 +268,8 @@ fn many_omitted_json_fields_hide_no_unknown_one() {
     }));
     let order = json!({"items": items, "search": {"fast": true, "owner": 7}});
     assert!(refusal::<Order>(&order.to_string()).unwrap().contains("/search/owner"));
+}
+
+fn from_json<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
+    JsonRules::default().read(body, None).now_or_never().expect("no upload waits for memory")
 }

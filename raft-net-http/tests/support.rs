@@ -31,7 +31,9 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 /// The headers with which node 1 opens a link to node 2.
 pub(crate) const HANDSHAKE: &str = "raft-protocol-version: 1\r\nraft-cluster-id: 77\r\nraft-from-node: 1\r\n\
-     raft-to-node: 2\r\nraft-channel: main\r\n";
+     raft-to-node: 2\r\nraft-channel: main\r\nraft-release: 0.2.0\r\n";
+
+pub(crate) const LINK_PATH: &str = "/raft/v1/link";
 
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,

@@ -48,6 +48,7 @@ where
         drop(listener);
         let answer = |_: &Request, mut response: Response| {
             response.headers_mut().insert("raft-from-node", HeaderValue::from(2));
+            response.headers_mut().insert("raft-release", HeaderValue::from_static("0.2.0"));
             Ok(response)
         };
         then(accept_hdr_async(stream, answer).await.unwrap()).await;

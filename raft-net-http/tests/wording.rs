@@ -2,11 +2,11 @@
 
 use raft_actor::{NodeId, internal};
 use raft_actor_protocol::Reason;
-use raft_net_http::{handshake::HandshakeError, settings::SettingsError};
+use raft_net_http::settings::SettingsError;
 
 #[test]
 fn the_refusal_of_a_stranger_keeps_its_released_text() {
-    let written = HandshakeError::NotAMember { node: NodeId(14) }.to_string();
+    let written = internal::not_a_member(NodeId(14));
     assert_eq!(written, "node 14 is not a member of the cluster");
     assert_eq!([14, 1, 4].map(|id| internal::says_not_a_member(&written, NodeId(id))), [true, false, false]);
 }

@@ -79,7 +79,7 @@ impl Pair {
 }
 
 fn peers_and_probes_get_through(with_tls: bool, with_peer_port: bool) {
-    raft_net_http::connections::raise_open_files_limit();
+    raft_net_http::internal::raise_open_files_limit();
     let mut cluster = cluster(2);
     cluster.under.insert(1, ["sh", "-c", "ulimit -n 200; exec \"$@\"", "sh"].map(str::to_owned).to_vec());
     let certificates = with_tls.then(|| certificates(&cluster, "certs"));

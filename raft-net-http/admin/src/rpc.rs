@@ -11,7 +11,7 @@ use raft_actor_protocol::{
     changes::{FaultKind, MembersChange},
     error::ErrorKind,
 };
-use raft_net_http::requests::Answers;
+use raft_net_http::internal::Answers;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::timeout;
 

@@ -42,7 +42,7 @@ pub use raft_actor_protocol::{
 #[doc(inline)]
 pub use raft_actor_protocol::{
     ApiError, CallerRole, Cluster, Compared, Finding, HealthReport, NodeStatus, Outcome, Placeholder, Reason,
-    certificates, changes, cluster, error, events, groups, requests, status, story, summary, tokens, words,
+    certificates, changes, cluster, error, events, groups, requests, status, summary, tokens,
 };
 pub use raft_actor_protocol::{OutboxBacklog, WaitingEvent};
 #[cfg(feature = "http")]

@@ -31,9 +31,8 @@ use crate::{
     groups::Overview,
     headers::Headers,
     http::{ClientError, HttpClient, Stream},
-    requests::{
-        FIND_SHARD_PATH, OpenSession, OpenedSession, QUERY_PATH, SESSION_PATH, SHARDS_PATH, WRITE_PATH,
-    },
+    internal::{FIND_SHARD_PATH, QUERY_PATH, SESSION_PATH, SHARDS_PATH, WRITE_PATH},
+    requests::{OpenSession, OpenedSession},
     status::Members,
 };
 

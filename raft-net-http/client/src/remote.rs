@@ -69,9 +69,10 @@ use crate::{
     endpoints::{endpoints, url},
     error::{ApiError, Done, ErrorKind},
     headers::{Headers, bearer},
+    internal::{QUERY_PATH, SESSION_PATH, SHARD_COUNT_PATH, WRITE_PATH},
     requests::{
         CLUSTER_HEADER, FORWARDS_TO_HEADER, FROM_HEADER, LEADER_HEADER, MESSAGE_PACK, OpenSession,
-        OpenedSession, POSTCARD, QUERY_PATH, SESSION_PATH, SHARD_COUNT_PATH, WRITE_PATH,
+        OpenedSession, POSTCARD,
     },
 };
 

@@ -1,17 +1,18 @@
 #![doc = include_str!("../README.md")]
 //!
-//! This library contains the commands, so that other programs can include them. [`commands`] defines the
-//! command line, and [`dev`] runs local clusters.
+//! This library contains the commands, so that other programs can include them. [`commands::run`] runs one.
 
 mod application;
 mod backup;
 mod certs;
 pub mod commands;
 mod compare;
-pub mod dev;
+mod dev;
 mod flags;
 mod groups;
 mod init;
+#[doc(hidden)]
+pub mod internal;
 mod leader;
 mod members;
 mod meter;
@@ -26,7 +27,7 @@ mod shards;
 mod skip;
 mod snapshot;
 mod status;
-pub mod table;
+mod table;
 mod terminal;
 mod tokens;
 mod trace;
@@ -38,7 +39,7 @@ use std::{ffi::OsString, io, process::ExitCode};
 use raft_actor_client::{ClientError, Reason};
 use serde_json::{Value, json};
 
-pub use self::terminal::{Printable, wants_json};
+use self::terminal::{Printable, wants_json};
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]

@@ -8,8 +8,8 @@ use std::{
 
 use raft_actor::{status::Cause, types::NodeId};
 use raft_actor_client::{
-    ClientError, Cluster, HealthReport, Operator, Reason, groups::Overview, printable, summary::Summary,
-    words,
+    ClientError, Cluster, HealthReport, Operator, Reason, groups::Overview, internal::words, printable,
+    summary::Summary,
 };
 use time::OffsetDateTime;
 

@@ -12,7 +12,8 @@ use raft_actor::{ClientConfig, error::ClientError as AsyncError};
 use raft_actor_client::{
     ApiError, ClientError, HttpClient, Operator, connect,
     error::{Done, ErrorKind},
-    requests::{FROM_HEADER, POSTCARD, SESSION_PATH, WRITE_PATH},
+    internal::{SESSION_PATH, WRITE_PATH},
+    requests::{FROM_HEADER, POSTCARD},
 };
 use serde_json::{Value, json};
 
@@ -76,7 +77,7 @@ async fn both(status: u16, body: &Value) -> [Done; 2] {
 #[actix_web::test]
 async fn the_field_done_decides_for_every_kind_of_error() {
     for done in [Done::No, Done::Maybe, Done::Yes] {
-        for kind in ErrorKind::ALL {
+        for &kind in ErrorKind::KINDS {
             let expected = match kind {
                 // Only the async client knows that the write had no earlier attempt.
                 ErrorKind::SessionExpired => [Done::Maybe, Done::No],

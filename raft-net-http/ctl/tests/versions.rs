@@ -28,19 +28,24 @@ fn the_status_has_the_version_of_each_node_that_responds() {
 }
 
 #[test]
-fn the_status_invents_no_version() {
-    let nodes = Nodes::start(3, 0);
-    let mut cluster = status_json(&nodes.address(1));
-    cluster["health"]["framework_versions"] = json!({ "1": "7.8.9", "2": null });
-    assert_eq!(column(&always("200 OK", &cluster.to_string())), ["FRAMEWORK", "7.8.9", "<0.1.3", "-"]);
+fn a_verdict_that_overlooks_an_older_node_is_refused() {
+    let mut cluster = status_json(&Nodes::start(3, 0).address(1));
+    let refusal =
+        |cluster: &Value| run(&always("200 OK", &cluster.to_string()), &["health"]).unwrap_err().to_string();
+    cluster["health"]["framework_versions"] = json!({ "1": "0.1.6", "2": null, "3": "0.1.5" });
+    assert_eq!(
+        refusal(&cluster),
+        "nodes 2, 3 run a release before 0.1.6; upgrade to 0.1.6 first, or stop all nodes and upgrade them \
+         together; until then, use the raftctl of that release"
+    );
 
-    // 0.1.2 sends no versions, and 0.1.1 no health. The other nodes may run any release.
+    cluster["health"]["problems"] = json!([{ "name": "upgrade_needed", "nodes": [2, 3], "message": "" }]);
+    assert_eq!(column(&always("200 OK", &cluster.to_string())), ["FRAMEWORK", "0.1.6", "<0.1.3", "0.1.5"]);
+
+    // 0.1.2 sends no versions, and 0.1.1 no health.
     for (object, field) in [("/health", "framework_versions"), ("", "health")] {
         cluster.pointer_mut(object).unwrap().as_object_mut().unwrap().remove(field).unwrap();
-        let old = always("200 OK", &cluster.to_string());
-        assert_eq!(column(&old), ["FRAMEWORK", "-", "-", "-"]);
-        assert!(run(&old, &["status"]).unwrap().contains("The contacted node is older than 0.1.3"));
-        assert_eq!(status_json(&old)["health"]["framework_versions"], json!({}));
+        assert!(refusal(&cluster).starts_with("the contacted node runs a release before 0.1.6"));
     }
 }
 

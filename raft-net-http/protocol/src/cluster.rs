@@ -65,7 +65,7 @@ pub enum Problem {
 
 impl Cluster {
     /// Returns the evidence that the reports contain.
-    pub fn evidence(&self) -> BTreeMap<NodeId, Evidence> {
+    pub(crate) fn evidence(&self) -> BTreeMap<NodeId, Evidence> {
         let statuses = self.nodes.iter().filter_map(|(node, report)| Some((*node, report.status.as_ref()?)));
         statuses.map(|(node, status)| (node, Status::from(status).into())).collect()
     }

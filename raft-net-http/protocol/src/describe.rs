@@ -5,8 +5,6 @@ pub(crate) mod comparison;
 pub(crate) mod health;
 pub(crate) mod phrases;
 pub(crate) mod printable;
-#[doc(alias("timeline", "history"))]
 pub mod story;
 pub mod summary;
-#[doc(alias("dashboard", "labels"))]
 pub mod words;

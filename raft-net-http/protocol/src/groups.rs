@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft_actor::{
-    status::{Cause, Evidence, Health, ShardLayout},
+    status::{Cause, Evidence, Health},
     types::{GroupId, NodeId},
 };
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ use crate::{
     cluster::{Cluster, NodeReport},
     describe::{
         health::{HealthReport, causes},
-        phrases::{alarms, describe, describe_group, list, number, phrases, unasked_leader},
+        phrases::{alarms, describe, list, number, phrases, unasked_leader},
         summary::Summary,
     },
     reason::replica_not_started,
@@ -74,15 +74,6 @@ impl Overview {
         overview
     }
 
-    /// Compares the groups that have responded with the [data groups](raft_actor::Groups::data_groups) of a
-    /// sharded cluster. If one is missing, the cluster is not healthy.
-    pub fn expect_data_groups(&mut self, expected: &BTreeSet<GroupId>) {
-        let (mut evidence, mut layout) = (self.evidence(), ShardLayout::default());
-        layout.members.extend(expected.iter().map(|group| (*group, BTreeSet::new())));
-        evidence.values_mut().for_each(|node| node.layout = Some(layout.clone()));
-        self.judge(&evidence);
-    }
-
     /// Replaces the verdict with one that is based on `evidence`, which has more detail than the statuses.
     pub fn judge(&mut self, evidence: &BTreeMap<NodeId, Evidence>) -> HealthReport {
         let health = Health::of(evidence);
@@ -106,7 +97,7 @@ impl Overview {
     }
 
     /// Returns the evidence that the statuses contain.
-    pub fn evidence(&self) -> BTreeMap<NodeId, Evidence> {
+    pub(crate) fn evidence(&self) -> BTreeMap<NodeId, Evidence> {
         let of_node = |node: &NodeId| {
             let status = |group: &Cluster| Some(group.nodes.get(node)?.status.as_ref()?.into());
             let mut evidence = Evidence::default();
@@ -189,11 +180,6 @@ fn cluster_of(group: GroupId, answers: &BTreeMap<NodeId, Statuses>) -> Option<Cl
         (*node, NodeReport { status: status.clone().ok().cloned(), error: status.err() })
     });
     Some(Cluster::new(newest.cluster_id, newest.id, reports.collect()))
-}
-
-/// Describes the problems of a group. Returns `None` if the group has a leader and all its members work.
-pub fn describe_problems(group: &Cluster) -> Option<String> {
-    describe_group(&group.health())
 }
 
 /// Describes the problem of a node without naming the node, as in "does not respond".

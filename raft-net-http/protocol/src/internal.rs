@@ -3,8 +3,10 @@
 #[cfg(feature = "certificates")]
 pub use crate::certificates::files::ClientCertificates;
 pub use crate::{
+    describe::{story, words},
     login::{LOGIN_PATH, LoginAccepted, OPENAPI_PATH},
     parse::text::{decode_text, without_mark},
+    paths::*,
 };
 
 pub mod batch {

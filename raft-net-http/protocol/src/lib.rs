@@ -6,7 +6,7 @@
 //!   and responses.
 //! * [`requests`] describes the requests of an application's clients.
 //! * [`Outcome`] decides whether a failed request was applied, and [`Reason`] names the cause of an error.
-//! * [`summary()`] describes a cluster in plain words. [`words`] describes nodes, and [`story`] events.
+//! * [`summary()`] describes a cluster in plain words.
 //! * [`Address`], [`parse_list`], [`parse_duration`], [`parse_size`] and [`parse_path`] parse typed values.
 //! * [`certificates`] describes the certificates of nodes and clients, and [`tokens`] the tokens of clients.
 
@@ -24,6 +24,7 @@ mod login;
 mod outboxes;
 mod outcome;
 mod parse;
+mod paths;
 mod placeholder;
 mod reason;
 pub mod requests;
@@ -35,9 +36,8 @@ pub use describe::{
     comparison::Compared,
     health::{Finding, HealthReport},
     printable::printable,
-    story, summary,
+    summary,
     summary::summary,
-    words,
 };
 pub use error::ApiError;
 pub use outboxes::{OutboxBacklog, WaitingEvent};

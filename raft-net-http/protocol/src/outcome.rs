@@ -5,9 +5,9 @@ use serde_json::Value;
 
 use crate::{
     error::{ApiError, Done, ErrorKind},
+    paths::WRITE_PATH,
     printable,
     reason::Reason,
-    requests::WRITE_PATH,
 };
 
 /// What a response other than a success says about its request.

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     error::{ApiError, ErrorKind},
-    requests::{FIND_SHARD_PATH, GROUP_HEADER, SHARD_HEADER},
+    paths::FIND_SHARD_PATH,
+    requests::{GROUP_HEADER, SHARD_HEADER},
 };
 
 /// The cause of an error, for clients that need more detail than its [`ErrorKind`].

@@ -6,8 +6,7 @@ use actix_web::{HttpResponse, web};
 use raft_actor::{BatchStateMachine, Queries};
 use raft_actor_client::{
     error::ErrorKind,
-    internal::{LOGIN_PATH, LoginAccepted},
-    requests::{QUERY_PATH, SESSION_PATH, WRITE_PATH},
+    internal::{LOGIN_PATH, LoginAccepted, QUERY_PATH, SESSION_PATH, WRITE_PATH},
 };
 use raft_net_http::{
     Settings,

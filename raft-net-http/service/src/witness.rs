@@ -8,7 +8,7 @@ use raft_actor_admin::Admin;
 use raft_actor_client::{
     ApiError,
     error::ErrorKind,
-    requests::{QUERY_PATH, SESSION_PATH, WRITE_PATH},
+    internal::{QUERY_PATH, SESSION_PATH, WRITE_PATH},
 };
 use raft_net_http::{Endpoint, Settings, api::Failure, cannot_start, run};
 

@@ -118,16 +118,6 @@ impl Format {
     }
 }
 
-/// Decodes the JSON body of a request to a handler of your own.
-///
-/// # Errors
-///
-/// The body is not a `T`, or has a field that `T` would ignore and whose value is not null. Or its values
-/// would need more than 128 MiB of memory, and more than 64 times its size.
-pub fn from_json<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
-    JsonRules::default().decode(body, None)
-}
-
 /// How a server decodes the JSON for a handler of the application. This type is public only for
 /// `raft-service`.
 #[derive(Default)]

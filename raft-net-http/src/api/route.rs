@@ -18,8 +18,8 @@ use raft_actor::types::{ClusterId, NodeId};
 use raft_actor_protocol::{
     ApiError,
     error::ErrorKind,
-    internal::batch::BATCHES_HEADER,
-    requests::{FORWARDS_TO_HEADER, FROM_HEADER, IS_LEADER_PATH, QUERY_PATH, WRITE_PATH},
+    internal::{IS_LEADER_PATH, QUERY_PATH, WRITE_PATH, batch::BATCHES_HEADER},
+    requests::{FORWARDS_TO_HEADER, FROM_HEADER},
 };
 
 use super::{

@@ -11,10 +11,11 @@ use raft_actor::{
 use raft_actor_protocol::{
     ApiError,
     error::ErrorKind,
-    requests::{
-        CLUSTER_HEADER, FIND_SHARD_PATH, GIVE_UP_PATH, INSTALL_SHARD_PATH, IS_LEADER_PATH, LEADER_HEADER,
-        OPEN_SHARD_PATH, SESSION_PATH, SHARD_COUNT_PATH, SHARD_HEADER, SHARDS_PATH,
+    internal::{
+        FIND_SHARD_PATH, GIVE_UP_PATH, INSTALL_SHARD_PATH, IS_LEADER_PATH, OPEN_SHARD_PATH, SESSION_PATH,
+        SHARD_COUNT_PATH, SHARDS_PATH,
     },
+    requests::{CLUSTER_HEADER, LEADER_HEADER, SHARD_HEADER},
 };
 use serde::Deserialize;
 

@@ -19,13 +19,13 @@ use raft_actor::types::{ClusterId, NodeId};
 use crate::wire::VERSION;
 
 /// The path for `GET` requests that open links. The server upgrades them to WebSockets.
-pub const LINK_PATH: &str = "/raft/v1/link";
+pub(crate) const LINK_PATH: &str = "/raft/v1/link";
 
-/// The path for `GET` requests with which a node asks another one. See [`requests`](crate::requests).
-pub const REQUEST_PATH: &str = "/raft/v1/request";
+/// The path for `GET` requests with which a node asks another one. See [`requests`](super::requests).
+pub(crate) const REQUEST_PATH: &str = "/raft/v1/request";
 
 /// The text of a request to [`REQUEST_PATH`].
-pub const REQUEST_HEADER: &str = "raft-request";
+pub(crate) const REQUEST_HEADER: &str = "raft-request";
 
 /// Marks a request to [`REQUEST_PATH`] with which a node announces where it serves HTTP.
 pub(crate) const GREETING_HEADER: &str = "raft-http-address";
@@ -43,22 +43,22 @@ pub(crate) const JOIN_WITNESS_HEADER: &str = "raft-join-witness";
 pub(crate) const DISK_HEADER: &str = "raft-disk";
 
 /// The cluster of the sender, as a decimal number.
-pub const CLUSTER_HEADER: &str = "raft-cluster-id";
+pub(crate) const CLUSTER_HEADER: &str = "raft-cluster-id";
 
 /// The id of the sender. In a response, the id of the node that accepts the link.
-pub const FROM_HEADER: &str = "raft-from-node";
+pub(crate) const FROM_HEADER: &str = "raft-from-node";
 
 /// The id of the node that the sender wants to reach.
-pub const TO_HEADER: &str = "raft-to-node";
+pub(crate) const TO_HEADER: &str = "raft-to-node";
 
 /// The protocol version of the sender. See [`VERSION`].
-pub const VERSION_HEADER: &str = "raft-protocol-version";
+pub(crate) const VERSION_HEADER: &str = "raft-protocol-version";
 
 /// The purpose of the link. See [`Channel`].
-pub const CHANNEL_HEADER: &str = "raft-channel";
+pub(crate) const CHANNEL_HEADER: &str = "raft-channel";
 
 /// The process of the sender. See [`Process`]. Optional.
-pub const PROCESS_HEADER: &str = "raft-process";
+pub(crate) const PROCESS_HEADER: &str = "raft-process";
 
 /// Whether the sender is a sharded node: `true` or `false`. Optional.
 pub(crate) const SHARDED_HEADER: &str = "raft-sharded";
@@ -71,9 +71,7 @@ pub(crate) const NO_REQUESTS: &str = "the program of this node does not answer r
 
 /// Why a link is rejected. The sender receives the error message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-#[allow(missing_docs, reason = "the messages explain the fields")]
-pub enum HandshakeError {
+pub(crate) enum HandshakeError {
     /// A header is missing, is not a number, or contains the node id 0.
     #[error("the request header {header} must be a decimal number, and a node id must be at least 1")]
     Header { header: &'static str },
@@ -132,7 +130,7 @@ pub enum HandshakeError {
 
 impl HandshakeError {
     /// The HTTP status of the response.
-    pub fn status(&self) -> StatusCode {
+    pub(crate) fn status(&self) -> StatusCode {
         match self {
             HandshakeError::Header { .. } | HandshakeError::Channel => StatusCode::BAD_REQUEST,
             HandshakeError::Version { .. }
@@ -153,7 +151,7 @@ impl HandshakeError {
 
 /// The purpose of a link. A process has at most one link of each kind to another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Channel {
+pub(crate) enum Channel {
     /// Carries all messages that have no link of their own.
     Main,
     /// Carries the messages about elections of a process with several Raft groups.
@@ -181,11 +179,11 @@ impl Channel {
 /// Identifies a running process, so that a node notices if two processes use the same node id. The header
 /// contains the process id, a hyphen, and the start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Process {
+pub(crate) struct Process {
     /// The process id.
-    pub id: u32,
+    pub(crate) id: u32,
     /// When the transport was created, in nanoseconds since 1970.
-    pub started: u64,
+    pub(crate) started: u64,
 }
 
 impl Process {
@@ -214,13 +212,13 @@ impl fmt::Display for Process {
 
 /// The sender and the receiver, according to the headers of the sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Handshake {
+pub(crate) struct Handshake {
     /// The cluster of the sender.
-    pub cluster: ClusterId,
+    pub(crate) cluster: ClusterId,
     /// The id of the sender.
-    pub from: NodeId,
+    pub(crate) from: NodeId,
     /// The id of the node that the sender wants to reach.
-    pub to: NodeId,
+    pub(crate) to: NodeId,
 }
 
 impl Handshake {

@@ -3,8 +3,8 @@
 pub(crate) mod beside_http;
 pub(crate) mod discovery;
 pub mod endpoint;
-pub mod handshake;
+pub(crate) mod handshake;
 pub(crate) mod http_addresses;
 pub(crate) mod join;
-pub mod requests;
+pub(crate) mod requests;
 pub mod transport;

@@ -47,6 +47,8 @@ fn half_of_the_budget() -> Semaphore {
     Semaphore::new(FileBudget::of_this_process().peer_requests() / 2)
 }
 
+/// These methods are public only for our other crates.
+#[doc(hidden)]
 impl Endpoint {
     /// Returns the cluster that this endpoint belongs to.
     pub fn cluster_id(&self) -> ClusterId {

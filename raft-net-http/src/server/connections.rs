@@ -1,21 +1,5 @@
 //! Limits for client connections. Without them, clients could use up the file descriptors and the memory that
 //! a node needs for its log.
-//!
-//! [`run()`](crate::run()) also keeps connections free for peers and probes. With a server of your own, give
-//! the peers their own port instead.
-//!
-//! ```no_run
-//! # use actix_web::{App, HttpServer};
-//! use raft_net_http::connections;
-//!
-//! # fn serve() -> std::io::Result<()> {
-//! connections::raise_open_files_limit();
-//! let server = HttpServer::new(App::new).workers(2);
-//! let server = server.max_connections(connections::max_per_worker(2));
-//! server.on_connect(connections::close_when_stalled).bind("127.0.0.1:7001")?.run();
-//! # Ok(())
-//! # }
-//! ```
 
 use std::any::Any;
 #[cfg(target_os = "linux")]
@@ -27,16 +11,6 @@ use rustix::net::sockopt;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 const LOG_TARGET: &str = "raft_net_http::connections";
-
-/// The number of file descriptors to keep free for the log, snapshots and links.
-const RESERVED: u64 = 512;
-
-/// The maximum number of connections for a server that accepts only links. Such a server needs at most four
-/// connections per node. The limit prevents unknown clients from using up all file descriptors.
-pub const PEERS_MAX: usize = 256;
-
-/// The maximum number of connections, even if the system allows more.
-const CONNECTIONS_MAX: u64 = 25_600;
 
 /// How long a client may stop reading a response before its connection is closed.
 #[cfg(target_os = "linux")]
@@ -55,16 +29,7 @@ pub fn raise_open_files_limit() -> u64 {
     if current != maximum && !set(maximum) && !set(current.max(Some(10_240))) {
         tracing::warn!(target: LOG_TARGET, limit = current, "cannot raise the limit on open files");
     }
-    open_files_limit()
-}
-
-/// Returns the maximum number of connections per worker, for a server with this number of workers. Pass the
-/// result to [`HttpServer::max_connections`](actix_web::HttpServer::max_connections). If all workers have
-/// reached the maximum, new connections wait until an existing one ends.
-pub fn max_per_worker(workers: usize) -> usize {
-    let limit = open_files_limit();
-    let connections = (limit - RESERVED.min(limit / 2)).min(CONNECTIONS_MAX);
-    (usize::try_from(connections).unwrap_or(usize::MAX) / workers.max(1)).max(1)
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
 /// Makes the system close a connection if the client does not read its response for 10 s, or if its machine
@@ -72,7 +37,7 @@ pub fn max_per_worker(workers: usize) -> usize {
 /// [`HttpServer::on_connect`](actix_web::HttpServer::on_connect).
 ///
 /// This works only on Linux. On other systems, such a connection stays open until the client closes it.
-pub fn close_when_stalled(connection: &dyn Any, _: &mut Extensions) {
+pub(crate) fn close_when_stalled(connection: &dyn Any, _: &mut Extensions) {
     #[cfg(target_os = "linux")]
     if let Some(stream) = connection.downcast_ref::<TcpStream>()
         && let Err(error) = sockopt::set_tcp_user_timeout(stream, STALLED_AFTER_MS)
@@ -83,10 +48,6 @@ pub fn close_when_stalled(connection: &dyn Any, _: &mut Extensions) {
     }
     #[cfg(not(target_os = "linux"))]
     let _ = connection.downcast_ref::<TcpStream>();
-}
-
-fn open_files_limit() -> u64 {
-    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
 #[cfg(all(test, target_os = "linux"))]

@@ -2,7 +2,7 @@
 
 mod admission;
 mod bind;
-pub mod connections;
+pub(crate) mod connections;
 pub(crate) mod drain;
 mod embedded;
 mod event_streams;

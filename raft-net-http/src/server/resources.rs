@@ -57,6 +57,7 @@ pub struct ResourceLevels {
 
 impl Endpoint {
     /// Returns the resources of this node. They include those that [`run()`](crate::run()) sets later.
+    #[doc(hidden)]
     pub fn resources(&self) -> Resources {
         let (tls, data, next_start) = (self.tls.clone(), self.data.clone(), self.next_start.clone());
         let (init, backups, notices) = (self.init.clone(), self.backups.clone(), self.notices.clone());

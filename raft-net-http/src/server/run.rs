@@ -38,7 +38,7 @@ const PAUSE_DELAY: Duration = Duration::from_millis(20);
 /// Once the node listens and has replayed its own log, it notifies systemd, for a unit with `Type=notify`.
 ///
 /// `routes` adds the routes of the application. The routes for other nodes and a [`RequestGuard`] are added
-/// automatically, and the limits in [`connections`] apply. Beyond them, clients get status 503, but peers and
+/// automatically, and limits for connections apply. Beyond them, clients get status 503, but peers and
 /// probes still connect. If a handler panics, its client gets status 504 and a JSON error.
 ///
 /// A shutdown has four steps, whose durations come from [`Listen::with_config`]:
@@ -59,7 +59,6 @@ const PAUSE_DELAY: Duration = Duration::from_millis(20);
 /// error.
 ///
 /// [`RequestGuard`]: crate::RequestGuard
-/// [`connections`]: crate::connections
 pub async fn run(
     node: &impl Served,
     endpoint: &Endpoint,

@@ -67,13 +67,13 @@ pub use decode::decode;
 pub use encode::encode;
 
 /// The version of the format and of the handshake.
-pub const VERSION: u8 = 1;
+pub(crate) const VERSION: u8 = 1;
 
 /// The first three bytes of every frame.
-pub const MAGIC: [u8; 3] = *b"RAF";
+pub(crate) const MAGIC: [u8; 3] = *b"RAF";
 
 /// The number of bytes before the first envelope.
-pub const FRAME_HEADER_BYTES: usize = 16;
+pub(crate) const FRAME_HEADER_BYTES: usize = 16;
 
 /// The size of an envelope without its body: length, kind, group, sender, receiver and identity.
 const ENVELOPE_HEADER_BYTES: usize = 4 + 1 + 4 + 8 + 8 + 16;
@@ -146,7 +146,7 @@ pub enum WireError {
         "the frame ends at byte {end}, in the middle of {what} at byte {offset}, which needs {needed} bytes"
     )]
     Truncated { what: &'static str, offset: usize, needed: usize, end: usize },
-    /// The frame does not start with [`MAGIC`].
+    /// The frame does not start with `RAF`.
     #[error("not a frame: it starts with {found:02x?} instead of \"RAF\"")]
     Magic { found: [u8; 3] },
     /// The frame has another version of the format.
@@ -223,11 +223,8 @@ mod kind {
     pub(super) const IDENTITY_MISMATCH: u8 = 19;
     /// Every release skips this kind.
     pub(super) const RESERVED: u8 = 20;
-    /// The releases before 0.1.4 skip this kind.
     pub(super) const EXTENSION: u8 = 21;
-    /// The releases 0.1.1 and 0.1.2 skip this kind.
     pub(super) const HOUSEKEEPING: u8 = 22;
-    /// Release 0.1.1 skips this kind.
     pub(super) const COMMAND_CHECK: u8 = 23;
     pub(super) const SHARD_REQUEST: u8 = 24;
     pub(super) const SHARD_REPLY: u8 = 25;
@@ -259,7 +256,7 @@ mod result {
     pub(super) const UNKNOWN: u8 = 5;
     pub(super) const STOPPED: u8 = 6;
     pub(super) const NOT_YET: u8 = 7;
-    /// Only for commands in MessagePack, which release 0.1.1 never sends.
+    /// Only for commands in MessagePack.
     pub(super) const REJECTED: u8 = 8;
 }
 

@@ -23,7 +23,7 @@ use raft_actor::{
     types::{ClusterId, Role},
 };
 use raft_actor_protocol::Placeholder;
-use raft_net_http::{LogWriter, ResourceLevels};
+use raft_net_http::{LogWriter, internal::ResourceLevels};
 
 use crate::state::shared::Shared;
 
@@ -55,7 +55,7 @@ pub(crate) async fn metrics(shared: web::Data<Shared>, app: Option<web::Data<App
 
 /// The numbers of a node at one moment.
 #[derive(Debug)]
-pub struct Report {
+pub(crate) struct Report {
     cluster_id: ClusterId,
     /// Whether the program has several groups.
     is_in_groups: bool,

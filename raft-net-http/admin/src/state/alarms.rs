@@ -9,7 +9,7 @@ use std::{
 use actix_web::rt::task::spawn_blocking;
 use futures_util::future::{LocalBoxFuture, join_all};
 use raft_actor::{internal::ProblemKind, status::Alarm};
-use raft_net_http::{ResourceLevels, Resources};
+use raft_net_http::internal::{ResourceLevels, Resources};
 use tokio::time::timeout;
 
 /// Half of the time that another node waits for the status of this one.

@@ -10,7 +10,7 @@ use std::{
 
 use actix_web::rt;
 use raft_actor::{events::EventKind, node::AnyNode};
-use raft_actor_protocol::{events::ChangeEvent, story::is_notable};
+use raft_actor_protocol::{events::ChangeEvent, internal::story::is_notable};
 
 use super::clock::{Clock, Moment};
 

@@ -17,7 +17,7 @@ use raft_actor::{
     types::{ClusterId, GroupId, NodeId},
 };
 use raft_actor_protocol::{ApiError, NodeStatus, error::ErrorKind, events::ChangeEvent};
-use raft_net_http::{Endpoint, Nodes, Resources};
+use raft_net_http::{Endpoint, Nodes, internal::Resources};
 use tokio::time::{Instant, sleep};
 
 use super::{alarms::Alarms, clock::now, history::History, local::LocalNode};

@@ -3,8 +3,9 @@
 use raft_actor_protocol::{
     Outcome,
     error::{ApiError, ErrorKind},
+    internal::{QUERY_PATH, WRITE_PATH},
     printable,
-    requests::{FROM_HEADER, QUERY_PATH, WRITE_PATH},
+    requests::FROM_HEADER,
 };
 use serde::de::DeserializeOwned;
 use serde_json::Value;

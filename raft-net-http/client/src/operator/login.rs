@@ -7,7 +7,7 @@ use super::Operator;
 use crate::{
     headers::new_key,
     http::ClientError,
-    requests::{QUERY_PATH, WRITE_PATH},
+    internal::{QUERY_PATH, WRITE_PATH},
 };
 
 type CurrentToken<'a> = &'a dyn Fn() -> String;

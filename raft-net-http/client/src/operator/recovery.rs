@@ -8,7 +8,7 @@ use raft_actor::{
 use super::Operator;
 use crate::{
     http::ClientError,
-    requests::{GIVE_UP_PATH, INSTALL_SHARD_PATH, OPEN_SHARD_PATH},
+    internal::{GIVE_UP_PATH, INSTALL_SHARD_PATH, OPEN_SHARD_PATH},
 };
 
 /// Small enough for the limits of a server, and for a slow network.

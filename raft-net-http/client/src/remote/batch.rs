@@ -9,8 +9,10 @@ use raft_actor::Encoding;
 use raft_actor_protocol::{
     ApiError,
     error::{Done, ErrorKind},
-    internal::batch::{MESSAGE_PACK_BATCH, POSTCARD_BATCH, ResultHead, read_frame},
-    requests::QUERY_PATH,
+    internal::{
+        QUERY_PATH,
+        batch::{MESSAGE_PACK_BATCH, POSTCARD_BATCH, ResultHead, read_frame},
+    },
 };
 use tokio::{sync::oneshot, time::timeout};
 

@@ -24,7 +24,8 @@ use super::{
 use crate::{
     error::{ApiError, Done, ErrorKind},
     headers::Headers,
-    requests::{OpenSession, QUERY_PATH, WRITE_PATH},
+    internal::{QUERY_PATH, WRITE_PATH},
+    requests::OpenSession,
 };
 
 pub(super) struct RemoteConnection {

@@ -26,7 +26,10 @@ use tokio::{
 };
 
 use super::{Body, RemoteNode, avoidance::Cause, is_success};
-use crate::requests::{IS_LEADER_PATH, JSON, SHARD_COUNT_PATH};
+use crate::{
+    internal::{IS_LEADER_PATH, SHARD_COUNT_PATH},
+    requests::JSON,
+};
 
 /// After this time without a response to a call, the client probes the node. If the probe is late by as much,
 /// the node is silent.

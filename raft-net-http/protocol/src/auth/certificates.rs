@@ -31,11 +31,11 @@ pub use self::authority::{authority_expiry, create, create_for};
 pub use self::files::Certificates;
 
 /// The file with the certificate of the authority.
-pub const AUTHORITY_FILE: &str = "ca.pem";
+pub(crate) const AUTHORITY_FILE: &str = "ca.pem";
 /// The file with the certificate of the holder.
-pub const CERTIFICATE_FILE: &str = "cert.pem";
+pub(crate) const CERTIFICATE_FILE: &str = "cert.pem";
 /// The file with the private key of the holder.
-pub const KEY_FILE: &str = "key.pem";
+pub(crate) const KEY_FILE: &str = "key.pem";
 
 /// Returns the name in the certificate of a node.
 pub fn node_name(cluster: ClusterId, node: NodeId) -> String {

@@ -25,16 +25,6 @@ const PREFIX_DIGITS: usize = 16;
 pub struct KnownTokens(Vec<(CallerRole, String)>);
 
 impl KnownTokens {
-    /// Reads the content of the file. If it is empty, no token is valid.
-    ///
-    /// # Errors
-    ///
-    /// A line is not valid. The text says which one.
-    pub fn parse(text: &str) -> Result<KnownTokens, String> {
-        let (known, error) = KnownTokens::default().updated(text.as_bytes());
-        error.map_or(Ok(known), Err)
-    }
-
     /// Returns the tokens after the file has changed to this content, and the error of its first invalid
     /// line. Only valid lines count, so a mistake in one line does not undo the deletion of another.
     ///
@@ -131,12 +121,17 @@ fn hexadecimal(bytes: &[u8]) -> String {
 mod tests {
     use super::*;
 
+    fn parse(text: &str) -> Result<KnownTokens, String> {
+        let (known, error) = KnownTokens::default().updated(text.as_bytes());
+        error.map_or(Ok(known), Err)
+    }
+
     #[test]
     fn a_node_knows_a_token_by_its_hash() {
         // `printf secret | sha256sum`
         let hash = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
         let file = format!("# our tokens\n\nviewer {hash} # anna\nclient {}\n", hash.to_uppercase());
-        let known = KnownTokens::parse(&file).expect("the file is valid");
+        let known = parse(&file).expect("the file is valid");
         assert_eq!(known.role_of("secret"), Some(CallerRole::Client), "the higher role counts");
         for wrong in ["", "secre", "secret ", hash] {
             assert_eq!(known.role_of(wrong), None, "{wrong:?}");
@@ -154,7 +149,7 @@ mod tests {
             ("operator".to_owned(), "line 1 is not valid"),
         ];
         for (file, words) in wrong {
-            let error = KnownTokens::parse(&file).expect_err("the file is not valid");
+            let error = parse(&file).expect_err("the file is not valid");
             assert!(error.starts_with(words), "{file}: {error}");
         }
     }
@@ -162,7 +157,7 @@ mod tests {
     #[test]
     fn a_line_in_another_encoding_does_not_undo_a_revocation() {
         let line = |token: &str| format!("client {}\n", hash(token));
-        let known = KnownTokens::parse(&(line("kept") + &line("revoked"))).expect("the file is valid");
+        let known = parse(&(line("kept") + &line("revoked"))).expect("the file is valid");
         let mut file = line("kept").into_bytes();
         file.extend(line("appended").encode_utf16().flat_map(u16::to_le_bytes));
         let (known, error) = known.updated(&file);
@@ -176,7 +171,7 @@ mod tests {
     #[test]
     fn each_token_is_new_and_fits_its_line() {
         let (token, line) = create(CallerRole::Viewer).expect("there are random numbers");
-        let known = KnownTokens::parse(&line).expect("the line is valid");
+        let known = parse(&line).expect("the line is valid");
         assert_eq!(known.role_of(&token), Some(CallerRole::Viewer));
         assert_ne!(create(CallerRole::Viewer).expect("there are random numbers").0, token);
     }

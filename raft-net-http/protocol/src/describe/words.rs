@@ -13,7 +13,7 @@ use crate::{
     describe::{
         phrases::{grouped, number, phrases},
         story::Sentence,
-        summary::{Summary, summary},
+        summary::Summary,
     },
     status::NodeStatus,
 };
@@ -115,13 +115,8 @@ fn entries(count: u64) -> String {
 }
 
 impl Words {
-    /// Describes a cluster. `story` is what has happened.
-    pub fn new(cluster: &Cluster, pace: Pace, story: Vec<Sentence>) -> Words {
-        Words::with_verdict(cluster, summary(cluster), &cluster.health(), pace, story)
-    }
-
-    /// Like [`Words::new`], but with a verdict that is based on more evidence than `cluster` contains.
-    pub fn with_verdict(
+    /// Describes a cluster with this verdict. `story` is what has happened.
+    pub fn new(
         cluster: &Cluster,
         mut summary: Summary,
         health: &GroupHealth,

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use raft_actor::FRAMEWORK_VERSION;
 use raft_actor_client::{
     error::ErrorKind,
-    requests::{CONSISTENCY_HEADER, JSON, QUERY_PATH, SHARD_HEADER, WRITE_PATH},
+    internal::{QUERY_PATH, WRITE_PATH},
+    requests::{CONSISTENCY_HEADER, JSON, SHARD_HEADER},
 };
 use serde_json::{Map, Value, json};
 

@@ -82,7 +82,7 @@ fn the_client_api_uses_keys_with_and_without_the_setting() {
         let both = ["idempotency-key: b", "raft-session: 1", "raft-sequence: 1", "raft-shard: 0"];
         assert!(site.post(1, WRITE, &both, &pay(1)).body.contains("both a session and"));
         assert_eq!(write(3, 2).body, "2", "node 3 lacks the setting");
-        assert!(!site.post(3, WRITE, &both, &pay(1)).body.contains("both a session and"));
+        assert_eq!(site.post(3, WRITE, &both, &pay(1)).status, 400);
     }
 }
 

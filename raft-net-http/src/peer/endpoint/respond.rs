@@ -1,4 +1,4 @@
-//! The receiving end of [requests between nodes](crate::requests).
+//! The receiving end of [requests between nodes](crate::peer::requests).
 
 use std::{pin::pin, time::Duration};
 
@@ -20,7 +20,7 @@ const NO_JOINS: &str = "it lacks `self_repair`; turn that on, or use `raftctl me
 /// Returns the answers to a request. The connection is closed when the sender of this channel is dropped.
 pub(crate) type Responder = Box<dyn Fn(String) -> mpsc::Receiver<String> + Send + Sync>;
 
-/// `GET` [`REQUEST_PATH`](crate::handshake::REQUEST_PATH): answers a request from [`Endpoint::request`].
+/// `GET /raft/v1/request`: answers a request from [`Endpoint::request`].
 pub(crate) async fn respond(
     request: HttpRequest,
     body: web::Payload,

@@ -13,8 +13,10 @@ use futures_util::{FutureExt, future::LocalBoxFuture};
 use raft_actor_protocol::{
     ApiError, CallerRole,
     error::ErrorKind,
-    internal::{LOGIN_PATH, OPENAPI_PATH},
-    requests::{IS_LEADER_PATH, QUERY_PATH, SESSION_HEADER, SESSION_PATH, SHARD_COUNT_PATH, WRITE_PATH},
+    internal::{
+        IS_LEADER_PATH, LOGIN_PATH, OPENAPI_PATH, QUERY_PATH, SESSION_PATH, SHARD_COUNT_PATH, WRITE_PATH,
+    },
+    requests::SESSION_HEADER,
 };
 use tokio::time::timeout;
 

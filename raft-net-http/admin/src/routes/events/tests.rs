@@ -8,7 +8,7 @@ use raft_actor::{
     runtime::{ActixRuntime, SharedRuntime},
     types::{ClusterId, Role},
 };
-use raft_actor_protocol::words::Words;
+use raft_actor_protocol::internal::words::Words;
 use raft_actor_testkit::{MemoryLog, Network, suite::transport::Collector};
 use raft_net_http::Endpoint;
 

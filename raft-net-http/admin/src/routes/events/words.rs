@@ -15,9 +15,11 @@ use raft_actor_protocol::{
     Cluster, NodeStatus, OutboxBacklog,
     cluster::NodeReport,
     events::{ChangeEvent, StatusEvent},
-    story::{Sentence, Story},
+    internal::{
+        story::{Sentence, Story},
+        words::{Pace, Words, WriteTimes},
+    },
     summary::Summary,
-    words::{Pace, Words, WriteTimes},
 };
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -300,8 +302,7 @@ impl View {
         let write_times = cluster.leader.and_then(|leader| self.writes.get(&leader)?.1);
         let pace = Pace { entries_per_second: self.entries_per_second(), write_times };
         let sentences = self.sentences.get_or_insert_with(|| self.story.sentences());
-        let words =
-            Words::with_verdict(&cluster, verdict.summary.clone(), &verdict.group, pace, sentences.clone());
+        let words = Words::new(&cluster, verdict.summary.clone(), &verdict.group, pace, sentences.clone());
         (is_complete || is_late).then(|| Words { has_faults: faults::are_allowed(), ..words })
     }
 

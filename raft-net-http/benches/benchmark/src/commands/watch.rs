@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use raft_service::raft_net_http::connections::raise_open_files_limit;
+use raft_service::raft_net_http::internal::raise_open_files_limit;
 use serde_json::json;
 
 use crate::{

@@ -5,7 +5,8 @@ use super::*;
 fn words(reports: Vec<(NodeId, crate::cluster::NodeReport)>) -> Words {
     let write_times = Some(WriteTimes { apply_us: 3290, ..WriteTimes::default() });
     let pace = Pace { entries_per_second: 1840, write_times };
-    Words::new(&cluster(reports), pace, Vec::new())
+    let cluster = cluster(reports);
+    Words::new(&cluster, crate::summary(&cluster), &cluster.health(), pace, Vec::new())
 }
 
 fn action(words: &Words, node: u64, kind: ActionKind) -> Action {
