@@ -12,7 +12,7 @@ use std::{
 // ANCHOR: imports
 use raft_service::{Client, ClientConfig, ConnectOptions, connect, connect_named};
 // ANCHOR_END: imports
-use raft_actor_client::{HttpClient, requests::QUERY_PATH};
+use raft_actor_client::{HttpClient, internal::QUERY_PATH};
 use raft_harness::any_program::Cluster;
 use tokio::{sync::watch, task::JoinHandle, time::sleep};
 
@@ -23,9 +23,7 @@ use crate::{
     session::{check_session, session_of},
 };
 
-/// The harness runs no `raftctl init`, so the nodes create their cluster themselves.
-static BANK: LazyLock<[&str; 3]> =
-    LazyLock::new(|| ["env", "RAFT_JOIN=false", program("bank-clients")]);
+static BANK: LazyLock<[&str; 1]> = LazyLock::new(|| [program("bank-clients")]);
 
 async fn use_client(addresses: &[String]) -> Result<(u64, u64), Box<dyn Error>> {
     // ANCHOR: client

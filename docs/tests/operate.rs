@@ -6,18 +6,14 @@ use raft_harness::any_program::{Cluster, operate};
 
 use crate::programs::program;
 
-/// The harness runs no `raftctl init`, so the first nodes of a program with the recommended defaults must
-/// create their cluster themselves.
-const SELF_CREATING: &str = r#"RAFT_JOIN=${RAFT_JOIN:-false} exec "$0""#;
-
 #[test]
 fn the_bank_can_be_operated() {
-    operate(&["sh", "-c", SELF_CREATING, program("bank")], false);
+    operate(&[program("bank")], false);
 }
 
 #[test]
 fn the_bank_can_be_operated_with_axum_and_tls() {
-    operate(&["sh", "-c", SELF_CREATING, program("bank-axum")], true);
+    operate(&[program("bank-axum")], true);
 }
 
 #[test]
@@ -27,7 +23,7 @@ fn the_bank_can_be_operated_with_other_parts() {
 
 #[test]
 fn the_store_can_be_operated() {
-    operate(&["sh", "-c", SELF_CREATING, program("store")], false);
+    operate(&[program("store")], false);
 }
 
 #[test]
@@ -49,10 +45,9 @@ fn a_program_prints_the_version_of_the_framework() {
 #[test]
 fn a_service_can_be_a_witness() {
     let script = r#"[ "$RAFT_NODE_ID" = 3 ] && export RAFT_WITNESS=true; exec "$0""#;
-    let command = ["sh", "-c", script, program("counter")];
-    let variables = [("RAFT_WITNESSES", "3"), ("RAFT_JOIN", "false"), ("RAFT_CLIENT_ROUTES", "true")];
-    let mut cluster = Cluster::start_with(&command, false, &variables);
-    assert_eq!(cluster.done(1, &["write", "42"]), "42\n");
+    let command = ["sh", "-c", script, program("bank-clients")];
+    let mut cluster = Cluster::start_with(&command, false, &[("RAFT_WITNESSES", "3")]);
+    assert_eq!(cluster.done(1, &["write", r#"{"Deposit":["anna",42]}"#]), "{\"Ok\":42}\n");
     let status = cluster.done(3, &["status"]);
     assert!(status.contains("witness"), "{status}");
     assert_eq!(cluster.stop(3, "TERM").code(), Some(0));

@@ -32,7 +32,6 @@ fn template(nodes: &Processes, users: &str, webhook: &str) -> Command {
 fn start(webhook: &str) -> Processes {
     let mut nodes = Processes::new(1);
     nodes.spawn(1, template(&nodes, "ada=ada-secret,bob=bob-secret", webhook)).unwrap();
-    wait_for(TIMEOUT, "the cluster", || raftctl(&nodes.address(1), &["init"]).ok());
     raftctl(&nodes.address(1), &["health", "--wait", "1m"]).unwrap();
     nodes
 }

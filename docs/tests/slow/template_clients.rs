@@ -111,7 +111,6 @@ fn a_page_of_another_origin_follows_the_events_of_its_user() {
     let (mut nodes, browser) = (Processes::new(1), Browser::start());
     start(&mut nodes, 1, &["--api-users=ada=ada,bob=bob", "--origins", &origin]);
     let address = nodes.address(1);
-    wait_for(TIMEOUT, "the cluster", || raftctl(&address, &["init"]).ok());
     raftctl(&address, &["health", "--wait", "1m"]).unwrap();
     for (user, seat) in [("bob", "B1"), ("ada", "A: \u{2028}1")] {
         let token = nodes.path("token").display().to_string();
