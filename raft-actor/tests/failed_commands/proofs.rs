@@ -68,6 +68,7 @@ fn a_leader_that_has_crashed_may_have_applied_the_command() {
 fn a_former_leader_that_still_works_on_the_command_may_apply_it() {
     simulate(1, async |simulator| {
         let site = Site::running(&simulator, FRAGILE).await;
+        site.take_first_snapshots().await;
         let [leader, next, _] = site.roles().await;
         site.set_build(leader, FIXED);
         site.cluster.set_work_time(leader, 1000);

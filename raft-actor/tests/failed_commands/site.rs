@@ -233,6 +233,15 @@ impl Site {
         self.counts.calls.load(Relaxed)
     }
 
+    /// Waits until each node has its first snapshot, so that it delays neither a command nor a rebuild.
+    pub(super) async fn take_first_snapshots(&self) {
+        self.write(self.leader().await, Command::Add(0)).await.unwrap();
+        for node in self.nodes.keys() {
+            self.node(*node).snapshot().await.unwrap();
+        }
+        self.cluster.sleep(3).await;
+    }
+
     /// Submits commands, and returns after some milliseconds.
     pub(super) async fn submit(&self, node: u64, commands: &[Command], milliseconds: u64) {
         let writes = join(join_all(commands.iter().map(|it| self.write(node, *it))), self.wait(milliseconds));
