@@ -140,7 +140,7 @@ impl Cluster {
     fn add_node_flags(&self, node: usize, command: &mut Command) {
         command.args(["--node-id", &node.to_string(), "--address", &self.processes.address(node)]);
         command.args(["--members", &self.members, "--data"]).arg(self.processes.data(node));
-        command.args((node > self.voters).then_some("--join"));
+        command.arg(format!("--join={}", node > self.voters));
         if self.tls.is_some() {
             command.arg("--certs").arg(self.processes.path(&format!("certs/node-{node}")));
         }
