@@ -24,5 +24,5 @@ pub async fn serve(
     let builder = CustomShardedService::<Store>::custom().settings(settings.node.clone()).storage(storage);
     let service = builder.initial_groups(initial_groups).shards(shards).start().await?;
     service.admin().report_startup_repairs(repair);
-    Ok(service.serve(|_| {}).await)
+    Ok(service.with_client_routes().serve(|_| {}).await)
 }
