@@ -90,10 +90,9 @@ fn a_lagging_node_and_an_empty_one_catch_up_from_the_old_snapshot_or_the_old_log
             nodes.extend(start(&machines, &disks, &[other]).await);
             check(&nodes, &expected).await;
             witness.read(|_| ()).await.unwrap();
-            let has_snapshot = disks[6].paths().iter().any(|path| path.extension() == Some("snap".as_ref()));
-            assert_eq!(has_snapshot, leader == 1);
+            // Node 2 compacts its first entry after its first snapshot, so only node 3 gets the old log.
+            assert!(disks[6].paths().iter().any(|path| path.extension() == Some("snap".as_ref())));
             assert!(disks[1..=4].iter().all(|disk| meta_version(disk) == 2));
-            assert!(has_snapshot || meta_version(&disks[6]) == 2);
 
             // In the first layout, this variant ends sessions.
             let (name, limits) = ("new".to_owned(), SessionLimits::default());
@@ -190,7 +189,8 @@ fn every_membership_is_read_and_joint_consensus_completes() {
 #[test]
 fn an_initial_member_that_never_ran_the_first_release_must_join() {
     let (disks, expected) = released();
-    simulate(1, async |machines| {
+    simulate(1, async |mut machines| {
+        machines.config.self_repair = false;
         let mut log = machines.log(2, &disks[2]).unwrap();
         let last = log.recover().await.unwrap().last();
         let entries = log.read(LogIndex(1), last.index, u64::MAX).await.unwrap();
@@ -208,6 +208,23 @@ fn an_initial_member_that_never_ran_the_first_release_must_join() {
             node.shutdown().await;
         }
         nodes.push(machines.start_with(3, &disks[7], builder().join()).await.unwrap());
+        machines.settle().await;
+        check(&nodes, &expected).await;
+    });
+}
+
+#[test]
+fn with_self_repair_such_a_member_joins_by_itself() {
+    let (disks, expected) = released();
+    simulate(1, async |machines| {
+        let mut log = machines.log(2, &disks[2]).unwrap();
+        let last = log.recover().await.unwrap().last();
+        let entries = log.read(LogIndex(1), last.index, u64::MAX).await.unwrap();
+        let mut nodes = start_with_logs(&machines, &[&entries[..]; 2]).await;
+        let members = [1, 2, 3, 5].map(|id| (NodeId(id), format!("node {id}")));
+        let initial =
+            Node::builder(NodeId(3), State::default()).members(members).priorities([(NodeId(5), 0)]);
+        nodes.push(machines.start_with(3, &disks[6], initial).await.unwrap());
         machines.settle().await;
         check(&nodes, &expected).await;
     });

@@ -8,7 +8,7 @@ use raft_actor::{
 };
 use raft_storage_file::{FileLog, Identity};
 
-use super::{below, fixture};
+use super::{below, fixture, unpack_into};
 use crate::{
     PROGRAM,
     harness::{Cluster, wait_until},
@@ -26,10 +26,7 @@ fn version_of_log(cluster: &Cluster, node: usize) -> (u8, u8) {
 /// Starts node 1 with this directory of the fixture. Node 2 can join it.
 fn open(name: &str, directory: &str) -> Cluster {
     let (files, mut cluster) = (fixture(name), Cluster::new(PROGRAM, 2));
-    for (path, bytes) in below(&files, directory) {
-        let path = cluster.data(1).join(path);
-        fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(path, bytes)).unwrap();
-    }
+    unpack_into(below(&files, directory), &cluster.data(1));
     // The settings replace the recorded address of node 2.
     cluster.start(1);
     cluster.first_members = 1;
@@ -100,6 +97,22 @@ fn a_stored_loan_of_data_groups_reaches_health() {
     let group = Health::of(&[(leader.id, leader.into())].into()).groups.into_values().next().unwrap();
     assert_eq!(group.lent_data, [(NodeId(1), NodeId(4))].into());
     assert_eq!(group.stand_ins, [(NodeId(1), NodeId(4))].into());
+}
+
+#[test]
+fn a_replaced_voter_returns_only_if_the_release_has_stored_its_claim() {
+    let files = fixture("seventh-replaced-voter");
+    for (returns, voters) in [(true, [1, 2, 3]), (false, [2, 3, 4])] {
+        let mut cluster = Cluster::new(PROGRAM, 4);
+        cluster.flags = vec!["--voters=3".to_owned()];
+        for node in cluster.nodes() {
+            unpack_into(below(&files, &format!("/returns-{returns}/node{node}/")), &cluster.data(node));
+            cluster.start(node);
+        }
+        run(&cluster, &["health", "--all-members", "--wait", "1m"]);
+        wait_for_voters(&cluster, 1, &voters);
+        assert_eq!(cluster.get(1, "a").as_deref(), Some("b"));
+    }
 }
 
 #[test]

@@ -19,7 +19,7 @@ use std::{collections::BTreeMap, fs, path::Path};
 use crc_fast::CrcAlgorithm;
 use tempfile::TempDir;
 
-const CHECKSUMS: [(&str, u32); 28] = [
+const CHECKSUMS: [(&str, u32); 35] = [
     ("fifth-plain", 0xb2b9_147d),
     ("fifth-shards", 0x0f8b_f72f),
     ("fifth-size", 0x1b0e_e419),
@@ -37,6 +37,13 @@ const CHECKSUMS: [(&str, u32); 28] = [
     ("second-shards", 0x458d_1cbe),
     ("second-store", 0xb829_83e3),
     ("service", 0x624a_c593),
+    ("seventh-plain", 0x03b3_717f),
+    ("seventh-plain-v2", 0x2f7f_7c8c),
+    ("seventh-replaced-voter", 0x10f4_aa20),
+    ("seventh-shards", 0x7048_e9eb),
+    ("seventh-shards-v2", 0xe8d9_e258),
+    ("seventh-tables", 0x44a9_05a5),
+    ("seventh-tables-v2", 0x1fa4_be9d),
     ("sixth-handover", 0x6e3c_79ca),
     ("sixth-lent-data", 0x5396_2df2),
     ("sixth-plain", 0x699f_73ae),
@@ -84,11 +91,15 @@ fn fixture(name: &str) -> Files {
 
 fn unpack(files: &Files) -> TempDir {
     let root = tempfile::tempdir().unwrap();
-    for (path, bytes) in below(files, "/") {
-        let path = root.path().join(path);
+    unpack_into(below(files, "/"), root.path());
+    root
+}
+
+fn unpack_into<'a>(files: impl Iterator<Item = (&'a str, &'a [u8])>, directory: &Path) {
+    for (path, bytes) in files {
+        let path = directory.join(path);
         fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(path, bytes)).unwrap();
     }
-    root
 }
 
 /// Returns the files in a directory, with paths that are relative to it.

@@ -61,15 +61,21 @@ pub(crate) async fn start(data: &Path) -> Service<Orders> {
 }
 
 pub(crate) fn settings(data: &Path) -> Settings {
+    settings_with(data, &[])
+}
+
+pub(crate) fn settings_with(data: &Path, more: &[(&str, &str)]) -> Settings {
     let data = data.display().to_string();
     let flags = [
         ("node_id", "1"),
         ("address", "127.0.0.1:26801"),
         ("members", "1=127.0.0.1:26801"),
         ("data", &data),
+        ("join", "false"),
         ("request_timeout_ms", "60000"),
     ];
-    let flags = flags.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+    let flags =
+        flags.iter().chain(more).map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     let mut values = Sources { flags, ..Sources::default() }.read(DEFINITIONS).unwrap();
     let settings = Settings::read(&mut values);
     values.finish().unwrap();

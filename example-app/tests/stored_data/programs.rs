@@ -9,12 +9,12 @@ use raft_actor::{
 };
 use raft_storage_file::{
     FileLog, Identity,
-    convert::{Direction, convert},
     disk::RealDisk,
+    internal::convert::{Direction, convert},
 };
 use serde_json::{Value, json};
 
-use super::{Files, below, fixture};
+use super::{Files, below, fixture, unpack_into};
 use crate::{
     PROGRAM,
     harness::{Cluster, wait_until},
@@ -52,13 +52,6 @@ fn open(files: &Files, snapshot: u32, groups: &[&str]) -> Vec<Vec<u8>> {
     open_converted(files, snapshot, groups, &[])
 }
 
-fn unpack<'a>(files: impl Iterator<Item = (&'a str, &'a [u8])>, directory: &Path) {
-    for (path, bytes) in files {
-        let path = directory.join(path);
-        fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(path, bytes)).unwrap();
-    }
-}
-
 fn open_converted(files: &Files, snapshot: u32, groups: &[&str], directions: &[Direction]) -> Vec<Vec<u8>> {
     let mut cluster = Cluster::new(PROGRAM, 1);
     cluster.flags = ["--segment-bytes", "131072"].map(str::to_owned).to_vec();
@@ -66,7 +59,10 @@ fn open_converted(files: &Files, snapshot: u32, groups: &[&str], directions: &[D
         cluster.subcommand = "serve-sharded";
         cluster.flags.extend(["--groups", "2", "--shards", "4"].map(str::to_owned));
     }
-    unpack(below(files, "/data/").chain(below(files, &format!("/snapshot-{snapshot}/"))), &cluster.data(1));
+    unpack_into(
+        below(files, "/data/").chain(below(files, &format!("/snapshot-{snapshot}/"))),
+        &cluster.data(1),
+    );
     for direction in directions {
         let moved = convert(&(Arc::new(RealDisk) as _), &cluster.data(1), *direction, true).unwrap();
         assert_eq!(moved.len(), groups.len());
@@ -153,7 +149,7 @@ fn the_shared_log_opens_and_writes_the_released_snapshots() {
 #[tokio::test]
 async fn the_fourth_store_opens_with_its_last_applied_entry() {
     let (files, data) = (fixture("fourth-store"), tempfile::tempdir().unwrap());
-    unpack(below(&files, "/data/raft/"), data.path());
+    unpack_into(below(&files, "/data/raft/"), data.path());
     let identity = Identity { cluster_id: ClusterId(1), node_id: NodeId(1) };
     let mut log = FileLog::open(data.path(), identity).unwrap();
     log.recover().await.unwrap();

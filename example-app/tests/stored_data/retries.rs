@@ -1,6 +1,6 @@
 //! The formats of release 0.1.4: idempotency keys, skipped commands, named outboxes, exports, and the
 //! capacities and page checksums of the store. Release 0.1.5 has other commands for keys, and counts the rows
-//! in an export.
+//! in an export. Release 0.1.6 adds packed keys, a first snapshot, the log archive, and plain floats.
 //!
 //! `record/shop.rs` writes two rounds of requests. Snapshots, backups and exports have only the first one.
 
@@ -10,12 +10,13 @@ use std::{
 };
 
 use raft_actor::{ClusterId, shards::shard_of};
-use raft_service::FeedEvent;
+use raft_service::{FeedEvent, Settings};
 use serde_json::json;
+use tempfile::TempDir;
 use tracing::instrument::WithSubscriber;
 
 use super::{
-    Files, checksum, fixture, orders,
+    Files, below, checksum, fixture, orders,
     shop::{ACCOUNT, Form, OUTBOXES, SHARDS, STORED_CAPACITIES, Shop, delivered, purchases},
     unpack,
 };
@@ -27,9 +28,14 @@ const OTHER_ACCOUNT: &str = "ben";
 enum Source {
     DataDirectory,
     LogAlone,
+    /// The log, without its first entry, and no later snapshot.
+    FirstSnapshot,
     Backup,
     Export,
+    Archive,
 }
+
+const SOURCES: [Source; 4] = [Source::DataDirectory, Source::LogAlone, Source::Backup, Source::Export];
 
 async fn check_retries(shop: &Shop, files: &Files, round: usize) {
     for (path, item, stored) in purchases(round) {
@@ -46,29 +52,46 @@ async fn check_retries(shop: &Shop, files: &Files, round: usize) {
     assert_eq!(shop.buy_in_session(session, round, "other").await, Err(400));
 }
 
-async fn check_source(mut files: Files, form: Form, source: Source) {
-    println!("opening {source:?}");
+/// Returns the settings of a node that has only this source, and the directory with its files.
+fn prepare(mut files: Files, form: Form, source: Source) -> (Settings, TempDir) {
     // A node would refuse to replay the log with the capacity of this build.
     files.remove("/data/.initial-state");
-    if source == Source::LogAlone {
+    if matches!(source, Source::LogAlone | Source::FirstSnapshot) {
+        let first = below(&files, "/first-snapshot").map(|(path, bytes)| (path.to_owned(), bytes.to_vec()));
+        let first = Files::from_iter(first);
+        assert_eq!(first.is_empty(), source == Source::LogAlone);
         files.retain(|path, _| !path.ends_with(".snap") && !path.starts_with("/data/store/"));
+        files.extend(first);
     }
     let root = unpack(&files);
     let path = |name: &str| root.path().join(name).display().to_string();
     let mut settings = orders::settings(path("data").as_ref());
     match source {
         Source::DataDirectory => form.run_offline(&["replay", &path("data")]),
-        Source::LogAlone => {}
+        Source::LogAlone | Source::FirstSnapshot => {}
         Source::Backup => settings.restore = Some(path("backup").into()),
         Source::Export => {
+            // jq prints a whole float in this way.
+            let export = str::from_utf8(&files["/export.jsonl"]).unwrap().replace(":2.0,", ":2,");
+            fs::write(path("export.jsonl"), export).unwrap();
             form.run_offline(&["import", &path("export.jsonl"), "--out", &path("imported")]);
             settings.restore = Some(path("imported").into());
         }
+        Source::Archive => {
+            form.run_offline(&["replay", &path("backups"), "--out", &path("replayed"), "--other-build"]);
+            settings.restore = Some(path("replayed").into());
+        }
     }
-    let rounds = if settings.restore.is_some() { 1 } else { 2 };
     if settings.restore.is_some() {
         (settings.data, settings.cluster_id) = (path("restored").into(), ClusterId(2));
     }
+    (settings, root)
+}
+
+async fn check_source(files: Files, form: Form, source: Source) {
+    println!("opening {source:?}");
+    let (settings, _root) = prepare(files.clone(), form, source);
+    let rounds = if matches!(source, Source::Backup | Source::Export) { 1 } else { 2 };
     let received = Arc::new(Mutex::new([Vec::new(), Vec::new()]));
     let shared = received.clone();
     let shop = Shop::start(form, settings, move |outbox, event: FeedEvent<String>| {
@@ -82,7 +105,9 @@ async fn check_source(mut files: Files, form: Form, source: Source) {
     .await;
 
     let items = &["tea-1", "pot-1", "erased-1", "tea-2", "pot-2", "erased-2"][..3 * rounds];
-    assert_eq!(shop.wait_for(|_| true).await.items, items);
+    let summary = shop.wait_for(|_| true).await;
+    assert_eq!(summary.items, items);
+    assert_eq!(summary.note, files.get("/note.json").map(|it| serde_json::from_slice(it).unwrap()));
     for round in 1..=rounds {
         check_retries(&shop, &files, round).await;
     }
@@ -105,27 +130,27 @@ async fn check_source(mut files: Files, form: Form, source: Source) {
     shop.shutdown.await;
 }
 
-async fn check(name: &str, form: Form) {
+async fn check(name: &str, form: Form, sources: &[Source]) {
     let _ = tracing_subscriber::fmt().with_test_writer().try_init();
-    for source in [Source::DataDirectory, Source::LogAlone, Source::Backup, Source::Export] {
-        check_source(fixture(name), form, source).await;
+    for source in sources {
+        check_source(fixture(name), form, *source).await;
     }
 }
 
 #[actix_web::test]
 async fn a_plain_state_keeps_its_keys_its_skips_and_its_named_outboxes() {
-    check("fifth-plain", Form::Plain).await;
+    check("fifth-plain", Form::Plain, &SOURCES).await;
 }
 
 #[actix_web::test]
 async fn the_store_keeps_its_keys_its_skips_and_its_named_outboxes() {
-    check("fifth-tables", Form::Tables).await;
+    check("fifth-tables", Form::Tables, &SOURCES).await;
 }
 
 #[actix_web::test]
 async fn shards_keep_their_keys_their_skips_and_their_named_outboxes() {
     assert_ne!(shard_of(ACCOUNT.as_bytes(), SHARDS), shard_of(OTHER_ACCOUNT.as_bytes(), SHARDS));
-    check("fifth-shards", Form::Shards).await;
+    check("fifth-shards", Form::Shards, &SOURCES).await;
 }
 
 #[actix_web::test]
@@ -135,7 +160,38 @@ async fn each_form_keeps_its_keys_of_the_second_format_and_imports_its_row_count
     {
         let export = String::from_utf8(fixture(name).remove("/export.jsonl").unwrap()).unwrap();
         assert!(export.contains(r#""format":2"#) && export.contains(r#""rows":"#), "{export}");
-        check(name, form).await;
+        check(name, form, &SOURCES).await;
+    }
+}
+
+#[actix_web::test]
+async fn each_form_opens_what_0_1_6_has_stored_without_its_recommended_defaults() {
+    check("seventh-plain", Form::Plain, &SOURCES).await;
+    check("seventh-tables", Form::Tables, &SOURCES).await;
+    check("seventh-shards", Form::Shards, &SOURCES).await;
+}
+
+#[actix_web::test]
+async fn each_form_opens_its_first_snapshot_its_archive_and_its_plain_floats() {
+    // The first snapshot of a store has no state, and shards have no archive.
+    for (name, form, sources) in [
+        ("seventh-plain-v2", Form::Plain, &[Source::FirstSnapshot, Source::Archive][..]),
+        ("seventh-tables-v2", Form::Tables, &[Source::Archive]),
+        ("seventh-shards-v2", Form::Shards, &[Source::FirstSnapshot]),
+    ] {
+        let export = String::from_utf8(fixture(name).remove("/export.jsonl").unwrap()).unwrap();
+        assert!(export.contains(r#""format":3"#) && export.contains(":2.0,"), "{export}");
+        check(name, form, &[&[Source::DataDirectory, Source::Backup, Source::Export], sources].concat())
+            .await;
+    }
+}
+
+#[test]
+fn the_stores_of_0_1_6_have_single_and_packed_keys() {
+    for (name, expected) in [("seventh-tables", [true, false]), ("seventh-tables-v2", [false, true])] {
+        let database = &fixture(name)["/data/store/state.redb"];
+        let prefixes = [0xff, 0xfe].map(|last| [&b"session/"[..], &[0xff; 7], &[last]].concat());
+        assert_eq!(prefixes.map(|prefix| database.windows(prefix.len()).any(|it| it == prefix)), expected);
     }
 }
 

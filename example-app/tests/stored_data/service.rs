@@ -41,7 +41,9 @@ async fn check_service(name: &str) {
         }
         assert_eq!(opened, expected);
         assert_eq!(service.read(Orders::clone).await.unwrap(), expected);
-        assert_eq!(service.node().status().await.snapshot.is_some(), has_snapshot);
+        // From the log alone, the node takes its first snapshot at an earlier entry.
+        let snapshot = service.node().status().await.snapshot;
+        assert_eq!(snapshot.is_some_and(|it| it.last.index.0 == 7), has_snapshot);
         service.node().shutdown().await;
     }
 }

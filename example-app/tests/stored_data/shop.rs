@@ -41,6 +41,8 @@ enum Action {
     ResizeMails(usize),
     /// Since 0.1.5. Its output is retryable in the recorder.
     Reserve,
+    /// Since 0.1.6. Unlike a field of the type `f64`, a `Value` tells 2.0 from 2.
+    Note(Value),
 }
 
 /// Begins with the account.
@@ -53,6 +55,7 @@ type Receipt = Option<(usize, String)>;
 pub(crate) struct Summary {
     pub(crate) items: Vec<String>,
     pub(crate) room: [usize; 2],
+    pub(crate) note: Option<Value>,
 }
 
 fn panic_on_poison(item: &str) {
@@ -77,12 +80,14 @@ struct Plain {
     items: Vec<String>,
     charges: Outbox<String>,
     mails: Outbox<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    note: Option<Value>,
 }
 
 impl Default for Plain {
     fn default() -> Plain {
         let [charges, mails] = [DECLARED_CAPACITY; 2].map(Outbox::new);
-        Plain { items: Vec::new(), charges, mails }
+        Plain { items: Vec::new(), charges, mails, note: None }
     }
 }
 
@@ -102,6 +107,7 @@ impl StateMachine for Plain {
             }
             Action::ResizeMails(capacity) => self.mails.set_capacity(capacity),
             Action::Reserve => return reserve(),
+            Action::Note(note) => self.note = Some(note),
             Action::EraseReceipt(_) => {}
         }
         None
@@ -121,7 +127,8 @@ impl Queries for Plain {
     type Answer = Summary;
 
     fn answer(&self, _: String) -> Summary {
-        Summary { items: self.items.clone(), room: [self.charges.room(), self.mails.room()] }
+        let room = [self.charges.room(), self.mails.room()];
+        Summary { items: self.items.clone(), room, note: self.note.clone() }
     }
 }
 
@@ -138,13 +145,14 @@ impl Sharded for Plain {
 struct Tables;
 
 const ITEMS: Table<u64, String> = Table::new("items");
+const NOTES: Table<u64, Value> = Table::new("notes");
 const CHARGES: OutboxTable<String> = OutboxTable::named("charges", DECLARED_CAPACITY as u64);
 const MAILS: OutboxTable<String> = OutboxTable::named("mails", DECLARED_CAPACITY as u64);
 
 impl Store for Tables {
     type Command = Command;
     type Output = Receipt;
-    const TABLES: &[&dyn AnyTable] = &[&ITEMS, &CHARGES, &MAILS];
+    const TABLES: &[&dyn AnyTable] = &[&ITEMS, &CHARGES, &MAILS, &NOTES];
 
     fn apply(tables: &mut Transaction, at: Position, (_, action): Command) -> StoreResult<Receipt> {
         match action {
@@ -158,6 +166,7 @@ impl Store for Tables {
             }
             Action::ResizeMails(capacity) => tables.set_capacity(MAILS, capacity as u64)?,
             Action::Reserve => return Ok(reserve()),
+            Action::Note(note) => tables.insert(NOTES, &0, &note)?,
             Action::EraseReceipt(_) => {}
         }
         Ok(None)
@@ -178,7 +187,8 @@ impl StoreQueries for Tables {
 
     fn answer(tables: &View, _: ClusterTime, _: String) -> StoreResult<Summary> {
         let items = tables.range(ITEMS, ..)?.map(|row| Ok(row?.1)).collect::<StoreResult<_>>()?;
-        Ok(Summary { items, room: [tables.room(CHARGES)? as usize, tables.room(MAILS)? as usize] })
+        let room = [tables.room(CHARGES)? as usize, tables.room(MAILS)? as usize];
+        Ok(Summary { items, room, note: tables.get(NOTES, &0)? })
     }
 }
 
@@ -217,7 +227,7 @@ impl Shop {
         // The handles have the same methods, but no common trait.
         macro_rules! shop {
             ($raft:expr, $handle:ty, $nodes:ident) => {{
-                let raft: $handle = $raft;
+                let raft: $handle = $raft.with_client_routes().with_queries();
                 for (outbox, name) in OUTBOXES.into_iter().enumerate() {
                     let receive = receive.clone();
                     raft.deliver_outbox(name, move |event| ready(receive(outbox, event)));
@@ -225,6 +235,10 @@ impl Shop {
                 let buy = |raft: $handle, key: IdempotencyKey, command: Json<Command>| async move {
                     raft.write_once(key, "user", command.0).await.map(Json)
                 };
+                if IS_RECORDER {
+                    // Only the server saves scheduled backups and the log archive.
+                    actix_web::rt::spawn(raft.clone().serve(|_| {}));
+                }
                 let routes = raft.routes();
                 Shop {
                     form,
@@ -238,11 +252,11 @@ impl Shop {
         match form {
             Form::Plain => {
                 let builder = Service::builder(Plain::default()).settings(settings);
-                shop!(builder.start().await.unwrap().with_queries(), Service<Plain>, node)
+                shop!(builder.start().await.unwrap(), Service<Plain>, node)
             }
             Form::Tables => {
                 let builder = store::builder::<Tables>().settings(settings);
-                shop!(builder.start().await.unwrap().with_queries(), StoreService<Tables>, node)
+                shop!(builder.start().await.unwrap(), StoreService<Tables>, node)
             }
             Form::Shards => {
                 let builder = ShardedService::<Plain>::builder().shards(SHARDS).initial_groups(2);

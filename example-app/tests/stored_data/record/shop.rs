@@ -1,4 +1,4 @@
-//! Records `sixth-plain.txt`, `sixth-tables.txt` or `sixth-shards.txt`. See `../README.md`.
+//! Records the fixtures `plain`, `tables` and `shards`. See `../README.md`.
 
 #![allow(dead_code, reason = "the tests use the rest of the shared modules")]
 
@@ -15,6 +15,24 @@ use raft_service::{FeedEvent, StateMachineError};
 use serde_json::{Value, json};
 use shop::{ACCOUNT, Form, OUTBOXES, SHARDS, STORED_CAPACITIES, Shop, delivered, purchases};
 use tokio::time::sleep;
+
+/// Long enough for a snapshot, a backup, or a file of the log archive.
+const SETTLE: Duration = Duration::from_secs(10);
+
+/// The settings of `Defaults::V2` in 0.1.6. It also implies `export --plain-floats`.
+const V2: [(&str, &str); 11] = [
+    ("join", "auto"),
+    ("self_repair", "true"),
+    ("voters_return", "true"),
+    ("client_routes", "false"),
+    ("initial_snapshot", "true"),
+    ("log_archive", "true"),
+    ("uniform_json", "true"),
+    ("upload_bytes_max", "64MiB"),
+    ("feed_history", "true"),
+    ("fair_key_limits", "true"),
+    ("packed_keys", "true"),
+];
 
 /// The items that the receiver of each outbox accepts.
 static ACCEPTED: Mutex<BTreeSet<(usize, String)>> = Mutex::new(BTreeSet::new());
@@ -69,10 +87,22 @@ async fn main() {
         Some("shards") => Form::Shards,
         _ => panic!("pass plain, tables or shards"),
     };
-    let mut settings = orders::settings("data".as_ref());
+    let has_v2 = env::args().nth(2).is_some_and(|it| it == "v2");
+    let mut more = if has_v2 { V2.to_vec() } else { Vec::new() };
+    if has_v2 && form != Form::Shards {
+        more.extend([("backup_to", "backups"), ("archive_interval", "1s")]);
+    }
+    let mut settings = orders::settings_with("data".as_ref(), &more);
     settings.raft.idempotency_user_keys_max = Some(6);
     let shop = Shop::start(form, settings, receive).await;
     write(&shop, json!({"ResizeMails": STORED_CAPACITIES[1]})).await;
+    // The first snapshots and the first backup of the archive come before the other commands.
+    sleep(SETTLE).await;
+    let copy = "find data -name '*.snap' -exec install -D {} first-snapshot/{} ';'";
+    assert!(process::Command::new("sh").args(["-c", copy]).status().unwrap().success());
+    let note = json!({"float": 2.0, "integer": 2});
+    fs::write("note.json", note.to_string()).unwrap();
+    write(&shop, json!({"Note": note})).await;
     let shard = shard_of(ACCOUNT.as_bytes(), SHARDS).0;
     let header = ("raft-shard", &*shard.to_string());
     let header = (form == Form::Shards).then_some(header);
@@ -90,10 +120,13 @@ async fn main() {
         shop.post("/raft/v1/snapshot", &[], json!({})).await.unwrap();
     }
     fs::write("backup", shop.send(TestRequest::get().uri("/raft/v1/backup")).await.1).unwrap();
-    form.run_offline(&["export", "backup", "--out", "export.jsonl"]);
+    let mut export = vec!["export", "backup", "--out", "export.jsonl"];
+    export.extend(has_v2.then_some("--plain-floats"));
+    form.run_offline(&export);
     record_round(&shop, &session, 2).await;
     // The user has too many keys. With shards, the node claims this one and then releases it.
     assert_eq!(shop.buy("/buy", "refused", ACCOUNT, "cup").await, Err(429));
+    sleep(SETTLE).await;
     // Without a shutdown, the last writes are only in the log.
     process::exit(0);
 }
