@@ -41,7 +41,18 @@ step_examples() {
     cargo build --quiet --workspace --locked --profile test --examples
 }
 
+# forwards LIBRARY FEATURE PROTOCOL_FEATURE: fails unless this feature alone enables that feature of
+# raft-actor-protocol. In the workspace, another library would enable it.
+forwards() {
+    cargo tree --locked --package "$1" --no-default-features --features "$2" --edges normal --prefix none \
+        --format '{lib} {f}' >"$scratch/enabled"
+    grep -q "^raft_actor_protocol .*$3" "$scratch/enabled" || fail "$1/$2 must enable raft-actor-protocol/$3"
+}
+
 step_features() {
+    forwards raft-actor-client certificates certificates
+    forwards raft-actor-client tls generate
+    forwards raft-net-http tls certificates
     cargo clippy --locked --package raft-actor --no-default-features -- -D warnings
     cargo clippy --locked --package raft-actor --no-default-features --features tokio -- -D warnings
     cargo clippy --locked --package raft-service --no-default-features -- -D warnings

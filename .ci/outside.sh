@@ -3,6 +3,8 @@
 # cargo derives the names of build outputs from this path. With a new path, each run would add to them.
 outside=$cache/outside-$(cksum <<<"$CARGO_TARGET_DIR" | cut -d' ' -f1)
 placeholder=file:///path/to/raft-actor
+libraries=(raft-actor raft-actor-testkit raft-storage-file raft-net-http raft-actor-client raft-actor-admin
+    raftctl raft-actor-protocol raft-service)
 
 # create_readme_project DIRECTORY SOURCE: the README's program and dependencies, with another source for ours.
 create_readme_project() {

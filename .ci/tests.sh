@@ -2,16 +2,17 @@
 
 # What the README's command omits.
 slow_targets=(--test slow --test docs --bin template --bin booking)
-older_upgrades='test(operations::upgrade::older_releases::)'
+upgrades='test(operations::upgrade::)'
+# `slow_tests` also runs this one, in which the upgrade changes the most files.
+one_upgrade='test(a_store_upgrades_without_v2)'
 shrinking='test(operations::simulate::)'
 other_languages='test(other_languages::)'
 # Each takes minutes, and a shorter test in another step covers the same feature in another form of state.
-under_load='test(a_sharded_rolling_upgrade_loses_no_write) or test(a_cloned_state_survives_failing_system_calls)
+under_load='test(a_cloned_state_survives_failing_system_calls)
     or test(a_panic_fails_only_its_command_in_a_) or test(scheduled_backups::links::)
-    or test(lost_disks_heal_during_a_sharded_rolling_upgrade) or test(each_sharded_node_heals_under_load)
-    or test(a_rolling_upgrade_loses_no_write) or test(a_store_survives_crashes_and_a_lost_disk)
+    or test(each_sharded_node_heals_under_load) or test(a_store_survives_crashes_and_a_lost_disk)
     or test(a_plain_state_survives_asymmetric_partitions) or test(three_machines_grow_to_six)'
-in_own_steps="$older_upgrades or $shrinking or $other_languages or $under_load"
+in_own_steps="($upgrades and not $one_upgrade) or $shrinking or $other_languages or $under_load"
 
 # Like `cargo test`, but fails if the arguments select no test.
 cargo_test() {
@@ -89,16 +90,15 @@ step_slow_tests() {
     need_etcd_clients
     need_rclone
     need_releases "$baseline"
-    with_releases in_pool "not ($in_own_steps)"
+    in_pool "not ($in_own_steps)"
 }
 
 step_load_tests() {
     need_program ip iproute2
     need_program strace strace
     need_rclone
-    need_releases "$baseline"
     # These clusters run under load. With less CPU time, nodes miss the fixed timeouts for status and connections.
-    with_releases in_pool "($under_load) and not $older_upgrades" "$(nproc)"
+    in_pool "$under_load" "$(nproc)"
 }
 
 step_shrinking() {

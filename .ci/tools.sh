@@ -23,20 +23,8 @@ cargo_once() {
     CARGO_TARGET_DIR=$scratch/target CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 nice cargo "$@"
 }
 
-# need_crate NAME VERSION OPTIONS...: puts the program of a crate on the path.
-need_crate() {
-    local root=$cache/$1-$2
-    PATH=$root/bin:$PATH
-    cached "$root" cargo_once install --quiet --debug --locked --root "$root" "$1" --version "=$2" "${@:3}"
-}
-
 need_mdbook() {
     need_conda_package mdbook 0.5.2
-}
-
-need_semver_checks() {
-    # Its manifest optimizes all dependencies even in a debug build, which costs more time than it saves.
-    need_crate cargo-semver-checks 0.51.0 --config 'profile.dev.package."*".opt-level = 0'
 }
 
 # need_program PROGRAM PACKAGES...: installs the Debian packages if the program is missing.
