@@ -2,7 +2,6 @@
 
 use std::{
     io,
-    panic::{AssertUnwindSafe, RefUnwindSafe, UnwindSafe},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -76,12 +75,10 @@ pub struct DurableMachine<M> {
     machine: M,
     database: Option<MemoryDatabase>,
     /// Set if the state machine has a database of its own.
-    own: Option<(FindDatabase<M>, AssertUnwindSafe<Option<SharedMonitor>>)>,
+    own: Option<(FindDatabase<M>, Option<SharedMonitor>)>,
 }
 
-/// Released programs can rely on these traits of a [`DurableMachine`].
-type FindDatabase<M> =
-    Box<dyn (Fn(&mut M) -> &mut dyn OwnDatabase) + Send + Sync + UnwindSafe + RefUnwindSafe>;
+type FindDatabase<M> = Box<dyn (Fn(&mut M) -> &mut dyn OwnDatabase) + Send + Sync>;
 
 impl<M: StateMachine> DurableMachine<M> {
     /// Creates the state machine. `machine` must be in its initial state. If `database` is `None`, the state
@@ -91,7 +88,7 @@ impl<M: StateMachine> DurableMachine<M> {
     }
 
     pub(crate) fn with_own_database(mut machine: M, find: FindDatabase<M>) -> DurableMachine<M> {
-        let monitor = AssertUnwindSafe(find(&mut machine).monitor());
+        let monitor = find(&mut machine).monitor();
         DurableMachine { machine, database: None, own: Some((find, monitor)) }
     }
 
@@ -124,7 +121,7 @@ impl<M: StateMachine> BatchStateMachine for DurableMachine<M> {
     }
 
     fn database_monitor(&self) -> Option<SharedMonitor> {
-        self.own.as_ref()?.1.as_ref().cloned()
+        self.own.as_ref()?.1.clone()
     }
 
     fn rewrite_database(&mut self) -> Result<(), StateMachineError> {
