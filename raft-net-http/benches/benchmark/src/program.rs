@@ -64,10 +64,10 @@ impl Program {
             Program::Sharded { groups } => {
                 command.env("MAP_FORM", "sharded").env("DATA_GROUPS", groups.to_string())
             }
-            Program::Example(_) => command.args(["serve", "--log", "warn"]),
-            Program::ShardedExample { groups, .. } => {
-                command.args(["serve-sharded", "--log", "warn", "--groups", &groups.to_string()])
-            }
+            Program::Example(_) => command.args(["serve", "--log", "warn"]).env("RAFT_JOIN", "false"),
+            Program::ShardedExample { groups, .. } => command
+                .args(["serve-sharded", "--log", "warn", "--groups", &groups.to_string()])
+                .env("RAFT_JOIN", "false"),
             Program::Booking(_) => command.args([
                 "--webhook",
                 "stderr",

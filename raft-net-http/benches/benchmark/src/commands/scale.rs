@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// The timeouts suit machines that are about ten times slower than usual.
-const SETTINGS: &str = "--self-repair --heartbeat-interval-ms 200 --election-timeout-min-ms 2000 \
+const SETTINGS: &str = "--heartbeat-interval-ms 200 --election-timeout-min-ms 2000 \
     --election-timeout-max-ms 4000 --request-timeout-ms 20000";
 
 const RAFTCTL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../target/release/raftctl");
