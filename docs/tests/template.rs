@@ -25,13 +25,16 @@ const SEAT: &str = r#"{"type":"seat","seat":"A1"}"#;
 fn template(nodes: &Processes, users: &str, webhook: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_template"));
     command.envs([("RAFT_API_USERS", users), ("RAFT_WEBHOOK", webhook), ("NO_PROXY", "127.0.0.1")]);
-    command.env("RAFT_DEPLOYMENT", "eu-prod").args(nodes.node_flags(1, 1));
+    // That flag would raise a notice.
+    let flags = nodes.node_flags(1, 1).into_iter().filter(|flag| flag != "--join=false");
+    command.env("RAFT_DEPLOYMENT", "eu-prod").args(flags);
     command
 }
 
 fn start(webhook: &str) -> Processes {
     let mut nodes = Processes::new(1);
     nodes.spawn(1, template(&nodes, "ada=ada-secret,bob=bob-secret", webhook)).unwrap();
+    wait_for(TIMEOUT, "the cluster", || raftctl(&nodes.address(1), &["init"]).ok());
     raftctl(&nodes.address(1), &["health", "--wait", "1m"]).unwrap();
     nodes
 }

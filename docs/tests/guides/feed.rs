@@ -110,6 +110,8 @@ async fn an_order_reaches_a_reader_a_browser_and_the_warehouse() {
     let mut browser = TcpStream::connect(cluster.address(3)).unwrap();
     browser.write_all(b"GET /events?after=0 HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
     let mut lines = BufReader::new(browser).lines().map(Result::unwrap);
-    lines.find(|line| *line == key.replace("shipments-", "id: ")).unwrap();
+    // The history follows the number of the event.
+    let id = key.replace("shipments-", "id: ") + "-";
+    lines.find(|line| line.starts_with(&id)).unwrap();
     assert_eq!(lines.next().unwrap(), r#"data: "tea""#);
 }

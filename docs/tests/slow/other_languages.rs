@@ -124,7 +124,7 @@ fn typescript_types_compile_and_schemathesis_finds_no_mismatch() {
     run(&nodes, "schemathesis run $NODE/raft/v1/openapi.json --checks all --seed 1 --max-examples 200");
 }
 
-/// Follows the feed with the book's function, and like a page for release 0.1.3. It reports what both have.
+/// Follows the feed with the book's function, and with a plain `EventSource`. It reports what both have.
 fn page(nodes: &Processes, balancer: &str) -> String {
     let urls = Vec::from_iter(nodes.addresses().iter().map(|it| format!("http://{it}/sales")));
     let follow = fs::read_to_string(format!("{EXAMPLES}/follow.js")).unwrap();
