@@ -105,8 +105,8 @@ pub(super) fn log_wait(node: NodeId, self_repair: bool) {
     let awaited = if self_repair { "a running cluster" } else { "`raftctl member add`" };
     tracing::info!(
         target: LOG_TARGET,
-        %node, "this node is empty, so it waits for {awaited}; {FIRST_START}; a program with several groups or \
-                without admin routes needs one start with `--join=false` instead"
+        %node, "this node is empty, so it waits for {awaited}; {FIRST_START}; a program with several groups \
+                or without admin routes needs one start with `--join=false` instead"
     );
 }
 

@@ -61,8 +61,10 @@ impl Protocol {
     /// entry of a later term counts as newer, because a recovered cluster continues there.
     pub(crate) fn replay_obstacle(&self) -> Option<Obstacle> {
         let last: LogId = self.applied_before_start();
-        if self.applied_index >= last.index
-            || self.has_lost_state
+        if self.has_lost_state {
+            // No snapshot from the leader helps a build that can't restore it.
+            (!self.is_new_enough()).then_some(Obstacle::OlderBuild)
+        } else if self.applied_index >= last.index
             || self.log_id_at(self.applied_index).max(self.log.purged()) >= last
         {
             None
