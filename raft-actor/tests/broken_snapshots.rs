@@ -138,8 +138,9 @@ fn a_failed_snapshot_keeps_the_log_and_is_reported_until_a_retry_succeeds() {
             for (id, node) in cluster.nodes() {
                 assert!(node.snapshot().await.unwrap_err().to_string().contains(reason));
                 assert_eq!(node.read(|flags| flags.machine().count).await, Ok(50));
-                assert_eq!(node.status().await.first_index, LogIndex(1));
-                assert_eq!(cluster.snapshots(*id).all(), []);
+                // Only the initial state has a snapshot, and the first command is entry 4.
+                assert_eq!(node.status().await.first_index, LogIndex(4));
+                assert_eq!(cluster.snapshots(*id).all().len(), 1);
             }
 
             cluster.node(leader).write(SessionCommand::WithoutSession(Command::Repair)).await.unwrap();

@@ -373,8 +373,8 @@ fn the_simulator_finds_a_difference_that_no_client_reads() {
     deterministic.duration(Duration::from_secs(5)).check([1]);
 }
 
-/// Has the default encoding, which does not support `flatten`. Its snapshots are unreadable.
-struct Careless;
+/// Has the default encoding, which does not support `flatten`.
+struct Careless<const HAS_READABLE_SNAPSHOTS: bool>;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Flattened {
@@ -382,7 +382,7 @@ struct Flattened {
     fields: BTreeMap<String, u64>,
 }
 
-impl StateMachine for Careless {
+impl<const HAS_READABLE_SNAPSHOTS: bool> StateMachine for Careless<HAS_READABLE_SNAPSHOTS> {
     type Command = Option<Flattened>;
     type Output = ();
 
@@ -393,15 +393,15 @@ impl StateMachine for Careless {
     }
 
     fn check_snapshot(_: &mut dyn io::Read) -> Result<(), raft_actor::StateMachineError> {
-        Err("unreadable".into())
+        if HAS_READABLE_SNAPSHOTS { Ok(()) } else { Err("unreadable".into()) }
     }
 }
 
 #[test]
 fn the_simulator_fails_on_a_command_that_cannot_be_encoded_and_on_an_unreadable_snapshot() {
     let command = |number| (number % 3 == 2).then(|| Flattened { fields: BTreeMap::new() });
-    let (rule, what) = violation(Writes(Arc::new(|| Careless), command));
+    let (rule, what) = violation(Writes(Arc::new(|| Careless::<true>), command));
     assert!(rule == ENCODABLE && what.contains("Flattened"), "{rule}: {what}");
-    let (rule, what) = violation(Writes(Arc::new(|| Careless), |_| None));
+    let (rule, what) = violation(Writes(Arc::new(|| Careless::<false>), |_| None));
     assert!(rule == SNAPSHOTS_WORK && what.contains("unreadable"), "{rule}: {what}");
 }

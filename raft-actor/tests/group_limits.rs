@@ -265,10 +265,19 @@ fn groups_take_two_views_at_a_time_and_apply_entries_while_they_wait() {
     simulate(1, async |simulator| {
         let process = Process::alone(&simulator);
         let nodes = process.start(&[Disk::Takes(5); 16]).await;
-        fill(&nodes).await;
-        assert_eq!((process.gauges.get("view").total, process.groups_with_snapshots().await), (2, 0));
+        // The first command of each group causes a snapshot.
+        join_all(nodes.iter().map(async |node| node.write(0).await.unwrap())).await;
         process.sleep(45).await;
         assert_eq!(process.groups_with_snapshots().await, 16);
+        let (views, first) = (process.gauges.get("view").total, process.groups.status().await);
+        let renewed = async || {
+            let now = process.groups.status().await;
+            now.iter().filter(|(group, it)| it.snapshot != first[group].snapshot).count()
+        };
+        fill(&nodes).await;
+        assert_eq!((process.gauges.get("view").total - views, renewed().await), (2, 0));
+        process.sleep(45).await;
+        assert_eq!(renewed().await, 16);
         let requested = join_all(nodes.iter().map(Node::snapshot)).await;
         assert!(requested.iter().all(Result::is_ok), "{requested:?}");
         assert_eq!(process.gauges.get("view").peak, 2);
@@ -314,6 +323,7 @@ fn a_group_that_waits_for_its_turn_can_install_a_snapshot() {
         let [leader, learner] = [1, 2].map(|id| Process::new(&simulator, &network, id, 1));
         let nodes = leader.start(&[Disk::Takes(0); 3]).await;
         let learners = learner.start(&[HANGS, HANGS, Disk::Takes(1)]).await;
+        let views_at_start = learner.gauges.get("view").total;
         leader.await_leaders(3).await;
         for node in &nodes {
             node.add_learner(NodeId(2), Network::address(NodeId(2))).await.unwrap();
@@ -325,7 +335,7 @@ fn a_group_that_waits_for_its_turn_can_install_a_snapshot() {
                 sleep(&leader.machine, SECOND / 10).await;
             }
         }
-        assert_eq!(learner.gauges.get("view").total, 2);
+        assert_eq!(learner.gauges.get("view").total - views_at_start, 2);
         network.partition(NodeId(1), NodeId(2));
         leader.sleep(15).await;
         fill(&nodes[2..]).await;

@@ -557,13 +557,14 @@ fn a_snapshot_stops_waiting_when_space_gets_short() {
     simulate(1, async |simulator| {
         let mut test = Test::start(simulator, 3, |_| ()).await;
         let (node, free) = on_disk(&mut test).await;
+        let first = node.status().await.snapshot;
         test.cluster.node(test.first_leader).transfer_leadership(Some(node.id())).await.unwrap();
         test.under_load(SECOND / 10, async {}).await;
         let status = node.status().await;
-        assert!(status.is_housekeeping && status.snapshot.is_none());
+        assert!(status.is_housekeeping && status.snapshot == first);
         *free.lock().unwrap() = 100_000;
         test.cluster.sleep(SECOND * 20).await;
-        assert!(node.status().await.snapshot.is_some());
+        assert_ne!(node.status().await.snapshot, first);
     });
 }
 

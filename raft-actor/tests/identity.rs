@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use raft_actor::{
+    Config,
     events::EventKind,
     membership::MembershipChange,
     node::recovery::ClusterRecovery,
@@ -10,17 +11,27 @@ use raft_actor::{
 };
 use raft_actor_testkit::{MemoryLog, SimRuntime};
 
-use crate::support::{TestCluster, simulate};
+use crate::support::{Sum, TestCluster, simulate};
 
 impl TestCluster {
+    fn without_self_repair(simulator: &Arc<SimRuntime>) -> TestCluster {
+        let mut config = Config::default();
+        config.self_repair = false;
+        TestCluster::with(simulator, config, Sum::default)
+    }
+
     /// Starts three nodes, and waits until they have recorded the identity of each other's disks.
     async fn identified(simulator: &Arc<SimRuntime>) -> TestCluster {
-        let test = TestCluster::running(simulator).await;
-        test.cluster.sleep(Duration::from_secs(5)).await;
-        let leader = test.cluster.leader().await;
-        let membership = test.cluster.node(leader).membership().await;
+        TestCluster::new(simulator).start_identified().await
+    }
+
+    async fn start_identified(mut self) -> TestCluster {
+        self.start_all().await;
+        self.cluster.sleep(Duration::from_secs(5)).await;
+        let leader = self.cluster.leader().await;
+        let membership = self.cluster.node(leader).membership().await;
         assert!((1..=3).all(|node| membership.incarnation(NodeId(node)) != 0), "{membership:?}");
-        test
+        self
     }
 
     async fn start_with(&mut self, node: u64, members: &[u64]) {
@@ -68,7 +79,8 @@ fn a_node_that_lost_its_disk_has_no_vote_and_reports_the_reason() {
         }
         let rejection = test.rejection_of(3).await;
         assert!(
-            rejection.contains("not the one that node 3 had") && rejection.contains("add it again"),
+            rejection.contains("node 3 is not the one that the cluster has recorded")
+                && rejection.contains("heals by itself"),
             "{rejection}"
         );
         let current = test.node(3).events(1).next().await.expect("the first event has the current state");
@@ -82,9 +94,9 @@ fn a_node_that_lost_its_disk_has_no_vote_and_reports_the_reason() {
 }
 
 #[test]
-fn a_node_that_lost_its_disk_is_rejected_until_it_is_added_again() {
+fn without_self_repair_a_node_that_lost_its_disk_is_rejected_until_it_is_added_again() {
     simulate(11, async |simulator| {
-        let mut test = TestCluster::identified(&simulator).await;
+        let mut test = TestCluster::without_self_repair(&simulator).start_identified().await;
         test.write(1, 5).await;
         let leader = test.cluster.leader().await;
         let lost = [1, 2, 3].into_iter().find(|node| NodeId(*node) != leader).expect("there are followers");
@@ -100,6 +112,9 @@ fn a_node_that_lost_its_disk_is_rejected_until_it_is_added_again() {
             status.peers[&id].match_index < status.commit_index,
             "the rejected node acknowledges nothing"
         );
+        let rejection = test.rejection_of(lost).await;
+        assert!(rejection.contains(&format!("not the one that node {lost} had")), "{rejection}");
+        assert!(rejection.contains("add it again"), "{rejection}");
         test.cluster.node(leader).remove_member(id).await.expect("the member is removed");
         test.lose_disk(lost);
         test.start_with(lost, &[]).await;
@@ -212,9 +227,9 @@ fn identities_are_recorded_in_one_entry_and_restarts_add_none() {
 }
 
 #[test]
-fn a_node_with_different_initial_members_is_rejected() {
+fn without_self_repair_a_node_with_different_initial_members_is_rejected() {
     simulate(11, async |simulator| {
-        let mut test = TestCluster::new(&simulator);
+        let mut test = TestCluster::without_self_repair(&simulator);
         test.start_with(1, &[1, 2, 3]).await;
         test.start_with(2, &[1, 2, 3]).await;
         test.start_with(3, &[2, 3]).await;

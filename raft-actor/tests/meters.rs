@@ -28,7 +28,8 @@ fn a_node_counts_and_measures_its_work() {
         assert_eq!([after.write_flush.count(), after.write_commit.count()], [measured; 2]);
         assert!(after.write_commit.sum() <= after.write_apply.sum());
         assert!(after.write_commit.sum() > Duration::ZERO, "the network of the simulator takes time");
-        assert_eq!((after.read_index.count() - before.read_index.count(), after.snapshot.count()), (1, 1));
+        assert_eq!(after.read_index.count() - before.read_index.count(), 1);
+        assert_eq!(after.snapshot.count(), 2, "the first snapshot, and the requested one");
         assert!(after.disk_flush.count() > 0);
         assert_eq!((after.writes_in_flight, after.reads_in_flight), (0, 0));
 

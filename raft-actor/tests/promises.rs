@@ -69,15 +69,18 @@ fn nothing_is_purged_before_the_snapshot_that_covers_it_is_durable() {
         for _ in 0..10 {
             assert!(node.write(1).await.is_ok());
         }
+        test.wait(300).await;
+        let purged = test.log.state().purged();
         snapshot_gate.shut(true);
         let snapshot = test.begin(async move { node.snapshot().await });
         test.wait(300).await;
         assert_eq!(result_of(&snapshot), None, "the snapshot is not complete");
-        assert_eq!(test.log.state().purged(), LogId::ZERO, "the log keeps its entries");
+        assert_eq!(test.log.state().purged(), purged, "the log keeps its entries");
         snapshot_gate.shut(false);
         test.wait(300).await;
         let last =
             result_of(&snapshot).expect("the snapshot is complete").expect("the snapshot succeeds").last;
+        assert!(last > purged);
         assert_eq!(test.log.state().purged(), last);
     });
 }

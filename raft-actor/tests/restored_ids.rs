@@ -156,7 +156,8 @@ fn a_survivor_skips_the_ids_that_it_has_missed_once() {
         let lost = test.node(leader).write_with_id(100).await.unwrap().0;
         (1..=3).filter(|node| *node != survivor).for_each(|node| test.crash(node));
         let mut log = test.cluster.log(NodeId(survivor));
-        let recovery = ClusterRecovery::inspect(&mut log, None).await.unwrap();
+        let snapshots = test.cluster.snapshots(NodeId(survivor));
+        let recovery = ClusterRecovery::inspect(&mut log, Some(&snapshots)).await.unwrap();
         recovery.with_unix_time(simulator.unix_time()).force_new_cluster(NodeId(survivor)).await.unwrap();
         test.start(survivor).await;
         let first = test.node(survivor).write_with_id(1).await.unwrap().0;

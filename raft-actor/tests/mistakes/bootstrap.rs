@@ -118,9 +118,14 @@ fn a_repaired_node_returns_although_its_log_ends_before_the_cluster_grew() {
         for (id, lost_from) in [(1, 3), (1, 1), (1, 2), (1, 4), (1, 5), (2, 5)] {
             site.stop(&[id]);
             for group in site.groups() {
-                let mut log = site.machine(id).directory(group).0;
-                let (hard_state, truncate_from) =
-                    (log.state().hard_state.fenced(), Some(LogIndex(lost_from)));
+                let (mut log, snapshots) = site.machine(id).directory(group);
+                let state = log.state();
+                let (hard_state, truncate_from) = (state.hard_state.fenced(), Some(LogIndex(lost_from)));
+                // A log that has lost its start has also lost the record of its compaction.
+                if state.purged().index >= LogIndex(lost_from) {
+                    log = MemoryLog::new().with_incarnation(state.incarnation);
+                    site.machine(id).volume.lock().unwrap().insert(group, (log.clone(), snapshots));
+                }
                 log.write(&[LogWrite { hard_state, truncate_from, ..LogWrite::default() }]).await.unwrap();
             }
             site.start(&[id]).await;

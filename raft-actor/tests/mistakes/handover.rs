@@ -133,7 +133,7 @@ fn a_cluster_that_stops_and_starts_in_any_order_returns_to_its_placement() {
 }
 
 #[test]
-fn a_spare_keeps_the_vote_and_the_data_of_a_node_that_returns_after_the_timeout() {
+fn a_node_that_returns_after_the_timeout_gets_its_vote_and_its_data_back() {
     sharded(&ALL, async |site| {
         site.start_spares(&[4]).await;
         site.shut_down(1).await;
@@ -142,14 +142,15 @@ fn a_spare_keeps_the_vote_and_the_data_of_a_node_that_returns_after_the_timeout(
         site.assert_serve(&[2]).await;
         assert_eq!(site.health().await.groups[&MAIN].lent_data, [(NodeId(1), NodeId(4))].into());
         site.sleep(610_000).await;
+        assert_eq!((site.voters().await, site.data().await), (vec![2, 3, 4], vec![vec![2, 3, 4]; 2]));
         site.start(&[1]).await;
         site.sleep(10_000).await;
-        assert_eq!((site.voters().await, site.data().await), (vec![2, 3, 4], vec![vec![2, 3, 4]; 2]));
+        assert_eq!((site.voters().await, site.data().await), (ALL.to_vec(), vec![ALL.to_vec(); 2]));
     });
 }
 
 #[test]
-fn a_vote_returns_through_a_second_stand_in_but_not_after_the_timeout() {
+fn a_vote_returns_through_a_second_stand_in_and_after_the_timeout() {
     plain(&ALL, async |site| {
         site.start_spares(&[4, 5]).await;
         site.shut_down(1).await;
@@ -161,9 +162,10 @@ fn a_vote_returns_through_a_second_stand_in_but_not_after_the_timeout() {
 
         site.shut_down(1).await;
         site.sleep(605_000).await;
+        assert_eq!(site.voters().await, [2, 3, 4]);
         site.start(&[1]).await;
         site.sleep(3000).await;
-        assert_eq!(site.voters().await, [2, 3, 4]);
+        assert_eq!(site.voters().await, ALL);
     });
 }
 

@@ -156,6 +156,9 @@ fn the_replica_that_recovers_last_from_a_common_fault_keeps_its_place() {
         // A slow leader of the other data group would not respond to the write.
         for group in site.groups().skip(2) {
             let old = site.status(1, group).await.unwrap().leader.unwrap();
+            if old == leader {
+                continue;
+            }
             let transfer = site
                 .call(old.0, async move |it| it.replicas()[&group].transfer_leadership(Some(leader)).await);
             transfer.await.unwrap().unwrap();

@@ -143,6 +143,8 @@ fn a_member_that_does_not_finish_its_trial_does_not_approve_a_copy() {
         restart::<TooEarly>(&cluster, &[3]).await;
         cluster.elect(4, 3).await;
         [1, 2].into_iter().for_each(|id| cluster.intercept(id, lose_requests::<6>));
+        // The interception breaks the connections to these nodes.
+        cluster.sleep(1000).await;
         for _ in 0..6 {
             assert_eq!(move_to(&cluster, &old, 4).await, 3);
         }
@@ -157,6 +159,8 @@ fn a_shard_stays_available_unless_a_quorum_reports_its_release() {
         restart::<TooEarly>(&cluster, &[3]).await;
         cluster.elect(4, 3).await;
         [1, 2].into_iter().for_each(|id| cluster.intercept(id, lose_requests::<5>));
+        // The interception breaks the connections to these nodes.
+        cluster.sleep(1000).await;
         assert_eq!(move_to(&cluster, &old, 4).await, 3);
         assert_eq!(increment(&old).await, 2);
     });

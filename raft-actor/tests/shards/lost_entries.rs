@@ -25,7 +25,7 @@ use crate::support::simulate;
 
 const GROUP: GroupId = GroupId(3);
 
-async fn health(cluster: &Cluster) -> Health {
+pub(super) async fn health(cluster: &Cluster) -> Health {
     let evidence = NODES.map(async |id| (id, cluster.groups(id.0).evidence().await));
     Health::of(&future::join_all(evidence).await.into_iter().collect())
 }
@@ -76,8 +76,9 @@ async fn cut_log(cluster: &Cluster, id: NodeId, group: GroupId, last: LogId) -> 
 async fn force(cluster: &Cluster, group: GroupId, last: LogId) {
     cluster.crash(NodeId(5));
     cluster.machines[&NodeId(5)].remove(group).unwrap();
-    let Storages { mut log, .. } = cut_log(cluster, NodeId(4), group, last).await;
-    ClusterRecovery::inspect(&mut *log, None).await.unwrap().force_new_cluster(NodeId(4)).await.unwrap();
+    let Storages { mut log, snapshots } = cut_log(cluster, NodeId(4), group, last).await;
+    let recovery = ClusterRecovery::inspect(&mut *log, Some(&*snapshots)).await.unwrap();
+    recovery.force_new_cluster(NodeId(4)).await.unwrap();
 }
 
 /// Recovers group 3 from node 4, whose log ends at `last`.
