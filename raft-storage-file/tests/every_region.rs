@@ -92,6 +92,8 @@ impl LogStorage for Blocking {
 /// The disks of a stopped cluster. Node 1 has founded it alone.
 struct Site {
     seed: u64,
+    /// Varies the random numbers. Otherwise, a snapshot would get the id of one from an earlier run.
+    restarts: u64,
     is_shared: bool,
     disks: Vec<SimulatedDisk>,
 }
@@ -136,7 +138,7 @@ impl Site {
         lost: &[usize],
         work: impl AsyncFnOnce(&SimRuntime, &Groups) -> T,
     ) -> Result<T, StartError> {
-        let simulator = SimRuntime::new(self.seed);
+        let simulator = SimRuntime::new(self.seed * 4 + self.restarts);
         let runtime = Arc::new(simulator.node("machines"));
         let networks = Vec::from_iter(self.groups().map(|_| Network::new(runtime.clone(), self.seed)));
         let mut config = Config::default();
@@ -164,10 +166,11 @@ impl Site {
         result
     }
 
-    /// Returns the site, and what each group has acknowledged. The first group has no snapshot in a shared
-    /// log.
+    /// Returns the site, and what each group has acknowledged. Only the last group has a snapshot with
+    /// commands.
     fn written(seed: u64, is_shared: bool, nodes: usize) -> (Site, Vec<Vec<u64>>) {
-        let site = Site { seed, is_shared, disks: (0..nodes).map(|_| SimulatedDisk::new()).collect() };
+        let mut site =
+            Site { seed, restarts: 0, is_shared, disks: (0..nodes).map(|_| SimulatedDisk::new()).collect() };
         let mut acknowledged = vec![Vec::new(); site.groups().len()];
         let mut random = fastrand::Rng::with_seed(seed);
         for round in 0..3 {
@@ -195,6 +198,7 @@ impl Site {
                 }
             };
             site.run(&[], work).unwrap();
+            site.restarts += 1;
         }
         (site, acknowledged)
     }
@@ -233,18 +237,22 @@ impl Site {
 
     /// Returns the first entry of each group that may depend on this block of node 1.
     fn first_hit(&self, path: &Path, block: usize) -> BTreeMap<usize, u64> {
-        let snapshot =
-            self.disks[0].paths().into_iter().find(|it| it.extension() == Some("snap".as_ref())).unwrap();
-        let of_snapshot = self.groups().end - 1;
-        if snapshot == path {
-            return [(of_snapshot, 1)].into();
+        let newest_snapshot = |group| {
+            let files = self.disks[0].paths().into_iter().filter(|it| it.starts_with(self.folder(group)));
+            files.filter(|it| it.extension() == Some("snap".as_ref())).max().unwrap()
+        };
+        let snapshots = Vec::from_iter(self.groups().map(newest_snapshot));
+        if let Some(group) = snapshots.iter().position(|it| it == path) {
+            return [(group, 1)].into();
         }
-        let covered: u64 = snapshot.file_name().unwrap().to_str().unwrap()[..20].parse().unwrap();
+        let covered = |group: usize| {
+            snapshots[group].file_name().unwrap().to_str().unwrap()[..20].parse::<u64>().unwrap()
+        };
         let (mut hit, mut current) = (BTreeMap::new(), 0);
         let mut each = |record| match record {
             Record::Frame { file, offset, .. } if file == path && offset <= block as u64 => hit.clear(),
             Record::Group { group, .. } => current = group.0 as usize,
-            Record::Entry { index, .. } if current == of_snapshot && index.0 <= covered => {}
+            Record::Entry { index, .. } if index.0 <= covered(current) => {}
             Record::Entry { file, offset, index, .. } if file == path && offset <= block as u64 => {
                 let first: &mut u64 = hit.entry(current).or_insert(index.0);
                 *first = index.0.min(*first);

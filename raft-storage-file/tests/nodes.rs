@@ -5,6 +5,7 @@ use std::{io, path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use raft_actor::{
+    MembershipChange,
     config::Config,
     entry::SnapshotView,
     error::StartError,
@@ -143,6 +144,9 @@ fn a_cluster_starts_again_after_a_command_was_skipped_on_every_node() {
         nodes[0].write(1).await.unwrap();
         let (new_command, _) = nodes[0].write_with_id(NEW_COMMAND).await.unwrap();
         nodes[0].write(2).await.unwrap();
+        nodes[0].change_membership(MembershipChange::new().add_learner(NodeId(4), "node 4")).await.unwrap();
+        sleep(&*runtime, Duration::from_secs(1)).await;
+        let change = nodes[0].status().await.last_log_id.index;
         for node in nodes {
             node.shutdown().await;
         }
@@ -174,8 +178,8 @@ fn a_cluster_starts_again_after_a_command_was_skipped_on_every_node() {
             assert_eq!(skip_command(&disk, folder, new_command.index, true).unwrap(), skipped);
             let again = skip_command(&disk, folder, new_command.index, true).unwrap_err();
             assert!(again.to_string().contains("is already a no-op"), "{again}");
-            let first = skip_command(&disk, folder, LogIndex(1), true).unwrap_err();
-            assert!(first.to_string().contains("changes the members"), "{first}");
+            let members = skip_command(&disk, folder, change, true).unwrap_err();
+            assert!(members.to_string().contains("changes the members"), "{members}");
             let beyond = skip_command(&disk, folder, LogIndex(99), true).unwrap_err();
             assert!(beyond.to_string().contains("has no entry 99"), "{beyond}");
         }

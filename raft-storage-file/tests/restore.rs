@@ -58,6 +58,12 @@ impl Machines {
         Machines { databases, ..Machines::new(runtime.clone(), count, Config::default()) }
     }
 
+    /// With self-repair, a node that can't use its backup waits for a leader instead of refusing.
+    fn without_self_repair(mut self) -> Machines {
+        self.config.self_repair = false;
+        self
+    }
+
     async fn start_from(&self, id: u64, backup: Option<&Path>) -> Result<Node<Machine>, StartError> {
         let database = self.databases[id as usize - 1].clone();
         let builder = Node::builder(NodeId(id), DurableMachine::new(Sum::default(), database));
@@ -242,7 +248,7 @@ fn nodes_with_different_backups_form_no_cluster() {
     simulate(|runtime| async move {
         let folder = tempfile::tempdir().unwrap();
         let (file, other) = (backup_of(&runtime, &folder, 42).await, backup_of(&runtime, &folder, 7).await);
-        let machines = Machines::for_restore(&runtime, 3, false);
+        let machines = Machines::for_restore(&runtime, 3, false).without_self_repair();
         let different = machines.start_from(1, Some(&other)).await.unwrap();
         let empty = machines.start_from(2, None).await.unwrap();
         let right = machines.start_from(3, Some(&file)).await.unwrap();
@@ -261,7 +267,7 @@ fn a_damaged_backup_is_rejected_before_anything_is_stored() {
         let file = backup_of(&runtime, &folder, 42).await;
         let bytes = std::fs::read(&file).unwrap();
         let damaged = folder.path().join("damaged");
-        let machines = Machines::for_restore(&runtime, 1, false);
+        let machines = Machines::for_restore(&runtime, 1, false).without_self_repair();
         let refuse = async |bytes: &[u8], expected: &str| {
             std::fs::write(&damaged, bytes).unwrap();
             match machines.start_from(1, Some(&damaged)).await {

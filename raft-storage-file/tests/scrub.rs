@@ -181,9 +181,9 @@ fn a_node_that_cannot_read_the_next_entry_to_apply_gets_a_snapshot() {
         nodes[2] = machines.start(3).await.unwrap();
         damage_marked(&machines.disks[2]);
         // Any step empties the cache that the start has filled.
-        nodes[2].snapshot().await.unwrap_err();
+        let first = nodes[2].snapshot().await.unwrap().last;
         sleep(&runtime, SECOND * 5).await;
-        assert!(nodes[2].status().await.snapshot.is_some());
+        assert!(nodes[2].status().await.snapshot.unwrap().last > first);
         assert_all_heal(&runtime, &machines, nodes, 3).await;
     });
 }

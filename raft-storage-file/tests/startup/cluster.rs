@@ -122,7 +122,7 @@ impl Cluster {
             (Identity { cluster_id: ClusterId(1), node_id }, self.network.transport(node_id));
         let members = self.members.iter().map(|id| (NodeId(*id), Network::address(NodeId(*id))));
         let (mut config, options) = (Config::default(), Options::default().with_segment_bytes(32 << 10));
-        (config.self_repair, config.trailing_entries) = (true, 0);
+        config.trailing_entries = 0;
         let survey = Survey::new(node_id, members.clone(), transport.clone(), runtime.clone(), &config);
         let repair = SelfRepair::new("/node", identity).with_disk(disk.clone());
         let (inbox, process) = if self.is_sharded {

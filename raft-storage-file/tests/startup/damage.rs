@@ -234,12 +234,14 @@ fn only_a_leader_lets_a_new_replica_replace_the_records_of_a_missing_directory()
         cluster.join = true;
         for group in [0, 1] {
             cluster.stop(&[3]);
-            cluster.unmount(3, group, "raft");
+            ["raft", "snapshots"].into_iter().for_each(|name| cluster.unmount(3, group, name));
             cluster.start(&[3]).await;
             cluster.assert_heals().await;
         }
         cluster.stop(&ALL);
-        ALL.into_iter().for_each(|id| cluster.unmount(id, 1, "raft"));
+        for id in ALL {
+            ["raft", "snapshots"].into_iter().for_each(|name| cluster.unmount(id, 1, name));
+        }
         cluster.start(&ALL).await;
         cluster.sleep(20).await;
         for disk in cluster.disks.values() {
