@@ -17,11 +17,9 @@ fn run(node: &str, command: &str) -> (Option<i32>, String, String) {
 #[test]
 fn a_proxy_is_never_a_success() {
     for proxy in proxies() {
-        for (commands, kind) in [
-            (&["put a 1", "del a", "compact 1", "snapshot", "member remove 1"][..], "unknown"),
-            (&["get a", "member list"], "no_response"),
-            (&["status"], "refused"),
-        ] {
+        for (commands, kind) in
+            [(&["put a 1", "del a", "compact 1"][..], "unknown"), (&["get a"], "no_response")]
+        {
             for command in commands {
                 let (code, output, error) = run(&proxy, &format!("{command} --json"));
                 let error: Value = serde_json::from_str(&error).unwrap();

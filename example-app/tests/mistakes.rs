@@ -81,6 +81,7 @@ fn a_corrupt_log_is_reported_with_its_file_and_offset() {
     }
     assert!(cluster.signal(1, "TERM").success());
     let (file, offset) = flip_in_the_middle(&cluster);
+    cluster.flags.push("--self-repair=false".to_owned());
     let process = cluster.command(1).stderr(Stdio::piped()).spawn().expect("the program can start");
     let output = process.wait_with_output().expect("the program exits");
     let error = String::from_utf8_lossy(&output.stderr).into_owned();
