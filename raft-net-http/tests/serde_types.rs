@@ -143,7 +143,7 @@ async fn a_json_request_with_an_unknown_field_is_refused() {
 #[test]
 fn the_error_for_a_wrong_value_names_its_field_in_a_tagged_command() {
     let error = |body: &str| from_json::<Command>(body.as_bytes()).err().unwrap().to_string();
-    for value in [r#""3""#, r#""a: \"b\"\n""#, "256", "-1", "2.0", "1e99", "true", "null", "{}"] {
+    for value in [r#""3""#, r#""a: \"b\"\n""#, "256", "-1", "2.5", "1e99", "true", "null", "{}"] {
         let error = error(&format!(r#"{{"key":"33","tags":[2,{value},25],"type":"Set"}}"#));
         assert!(error.ends_with(r#"expected u8; check the value at "/tags/1""#), "{error}");
     }
