@@ -16,6 +16,7 @@ use raft_actor::{
     shards::{MapChange, ShardMap},
     types::{GroupId, LogIndex, NodeId, ShardId},
 };
+use raft_actor_protocol::internal::{FIND_SHARD_PATH, QUERY_PATH, SESSION_PATH, SHARDS_PATH, WRITE_PATH};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
@@ -31,7 +32,6 @@ use crate::{
     groups::Overview,
     headers::Headers,
     http::{ClientError, HttpClient, Stream},
-    internal::{FIND_SHARD_PATH, QUERY_PATH, SESSION_PATH, SHARDS_PATH, WRITE_PATH},
     requests::{OpenSession, OpenedSession},
     status::Members,
 };

@@ -1,14 +1,10 @@
 //! Writes and queries of a caller with a login. These methods are public only for `raftctl`.
 
-use raft_actor_protocol::internal::{LOGIN_PATH, LoginAccepted};
+use raft_actor_protocol::internal::{LOGIN_PATH, LoginAccepted, QUERY_PATH, WRITE_PATH};
 use serde_json::Value;
 
 use super::Operator;
-use crate::{
-    headers::new_key,
-    http::ClientError,
-    internal::{QUERY_PATH, WRITE_PATH},
-};
+use crate::{headers::new_key, http::ClientError};
 
 type CurrentToken<'a> = &'a dyn Fn() -> String;
 

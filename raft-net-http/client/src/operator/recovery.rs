@@ -4,12 +4,10 @@ use raft_actor::{
     backup::{BackupReader, Header, SavedShard},
     types::GroupId,
 };
+use raft_actor_protocol::internal::{GIVE_UP_PATH, INSTALL_SHARD_PATH, OPEN_SHARD_PATH};
 
 use super::Operator;
-use crate::{
-    http::ClientError,
-    internal::{GIVE_UP_PATH, INSTALL_SHARD_PATH, OPEN_SHARD_PATH},
-};
+use crate::http::ClientError;
 
 /// Small enough for the limits of a server, and for a slow network.
 const PART_BYTES: usize = 256 << 10;
