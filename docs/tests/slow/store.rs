@@ -304,12 +304,15 @@ mod as_root {
         let directory = tempfile::tempdir().unwrap();
         let _disk = SmallDisk::new(directory.path().join("snapshots"), 1).unwrap();
         let raft = start(directory.path(), None).await.unwrap();
+        // The snapshot of the initial state ends before the first command.
+        raft.write(String::new()).await.unwrap();
+        let first_command = raft.node().status().await.last_log_id.index;
         // The disks report their space every second.
         for _ in 0..20 {
             raft.write("x".repeat(300_000)).await.unwrap();
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
-        assert_eq!(raft.node().status().await.first_index.0, 1);
+        assert!(raft.node().status().await.first_index <= first_command);
         raft.node().shutdown().await;
     }
 
@@ -358,11 +361,12 @@ mod as_root {
         backup.write_to(ClusterId(7), &mut File::create(&file).unwrap()).unwrap();
         raft.node().shutdown().await;
 
-        let disk = SmallDisk::new(new.join("store"), 1).unwrap();
+        let _disk = SmallDisk::new(new.join("store"), 1).unwrap();
         let error = start(&new, Some(&file)).await.unwrap_err();
         assert!(new.join("store/state.redb").exists(), "the empty database fits");
         assert_eq!(cannot_start(error), ExitCode::from(75));
-        drop(disk);
+        let mut enlarge = std::process::Command::new("mount");
+        assert!(enlarge.args(["-o", "remount,size=32m"]).arg(new.join("store")).status().unwrap().success());
         let raft = start(&new, Some(&file)).await.unwrap();
         assert_eq!(raft.write(String::new()).await.unwrap(), 11);
         raft.node().shutdown().await;
