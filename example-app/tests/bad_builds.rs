@@ -57,7 +57,14 @@ impl Sharded for Fragile {
 
 fn plain() -> Cluster<()> {
     Cluster::start(async |settings| {
-        tokio::spawn(Service::builder(Fragile::default()).settings(settings).start().await?.serve(|_| {}));
+        tokio::spawn(
+            Service::builder(Fragile::default())
+                .settings(settings)
+                .start()
+                .await?
+                .with_client_routes()
+                .serve(|_| {}),
+        );
         Ok(())
     })
 }
@@ -131,7 +138,7 @@ fn the_nodes_stay_ready_while_one_data_group_waits_and_another_works() {
     for (groups, status) in [(2, " 200 "), (1, " 503 ")] {
         let cluster = Cluster::start(async move |settings| {
             let builder = ShardedService::<Fragile>::builder().shards(2).initial_groups(groups);
-            tokio::spawn(builder.settings(settings).start().await?.serve(|_| {}));
+            tokio::spawn(builder.settings(settings).start().await?.with_client_routes().serve(|_| {}));
             Ok(())
         });
         write_until(&cluster, r#""timer""#, "cannot apply");

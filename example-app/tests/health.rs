@@ -57,7 +57,17 @@ fn start(cluster: &mut Cluster, node: usize) {
 
 /// Starts `first` members, and `joining` nodes that wait. With `groups`, the cluster is sharded.
 pub(crate) fn healthy(program: &Path, first: usize, joining: usize, groups: Option<u32>) -> Cluster {
-    let mut cluster = Cluster::new(program, first + joining);
+    start_healthy(Cluster::new(program, first + joining), first, groups)
+}
+
+/// Returns nodes that have not started yet, and that leave each repair to the operator.
+pub(crate) fn without_self_repair(nodes: usize) -> Cluster {
+    let mut cluster = Cluster::new(PROGRAM, nodes);
+    cluster.flags.push("--self-repair=false".to_owned());
+    cluster
+}
+
+fn start_healthy(mut cluster: Cluster, first: usize, groups: Option<u32>) -> Cluster {
     cluster.first_members = first;
     cluster.flags.push("--segment-bytes=262144".to_owned());
     if let Some(groups) = groups {
@@ -91,8 +101,8 @@ fn health_fails_as_soon_as_a_follower_or_the_leader_is_gone() {
 }
 
 /// Follows "Rolling upgrade" in the book. The volume of the first follower is missing after its restart.
-pub(crate) fn upgrade_without_a_volume(old: &Path, new: &Path, groups: Option<u32>) {
-    let mut cluster = healthy(old, 3, 0, groups);
+fn upgrade_without_a_volume(groups: Option<u32>) {
+    let mut cluster = start_healthy(without_self_repair(3), 3, groups);
     let group = if groups.is_some() { " --group 0" } else { "" };
     wait_until(TIMEOUT, "node 1 to lead", || {
         raftctl(&cluster, 1, &format!("leader move 1{group}"));
@@ -102,7 +112,6 @@ pub(crate) fn upgrade_without_a_volume(old: &Path, new: &Path, groups: Option<u3
     let volume = cluster.data(3).with_extension("unmounted");
     cluster.signal(3, "TERM");
     fs::rename(cluster.data(3), &volume).unwrap();
-    cluster.program = new.to_owned();
     start(&mut cluster, 3);
     let (code, output) = raftctl(&cluster, 1, "health --wait 3s");
     assert_eq!(code, 10, "the procedure must stop here: {output}");
@@ -130,18 +139,18 @@ pub(crate) fn upgrade_without_a_volume(old: &Path, new: &Path, groups: Option<u3
 
 #[test]
 fn a_rolling_upgrade_stops_at_a_missing_volume() {
-    upgrade_without_a_volume(PROGRAM.as_ref(), PROGRAM.as_ref(), None);
+    upgrade_without_a_volume(None);
 }
 
 #[test]
 fn a_rolling_upgrade_with_shards_stops_at_a_missing_volume() {
-    upgrade_without_a_volume(PROGRAM.as_ref(), PROGRAM.as_ref(), Some(2));
+    upgrade_without_a_volume(Some(2));
 }
 
 #[test]
 fn the_advice_for_a_wiped_node_and_a_lost_quorum_repairs_the_cluster() {
     for groups in [None, Some(2)] {
-        let mut cluster = healthy(PROGRAM.as_ref(), 3, 1, groups);
+        let mut cluster = start_healthy(without_self_repair(4), 3, groups);
         cluster.kill(3);
         fs::remove_dir_all(cluster.data(3)).unwrap();
         start(&mut cluster, 3);

@@ -26,7 +26,7 @@ fn waiting(subcommand: &'static str, nodes: usize) -> Cluster {
     let mut cluster = Cluster::new(PROGRAM, nodes);
     cluster.subcommand = subcommand;
     let sharding: &[&str] = if subcommand == "serve" { &[] } else { &["--groups=2", "--shards=8"] };
-    let flags = ["--join", "--self-repair", "--segment-bytes=2MiB"].iter().chain(sharding);
+    let flags = ["--join", "--segment-bytes=2MiB"].iter().chain(sharding);
     cluster.flags = flags.map(|flag| (*flag).to_owned()).collect();
     cluster
 }

@@ -1,17 +1,16 @@
-//! A node whose data directory is lost.
+//! A node whose data directory is lost, in a cluster without self-repair.
 
 use std::{fs, time::Duration};
 
-use super::{
-    PROGRAM,
-    harness::{Cluster, wait_until},
-};
+use super::{harness::wait_until, health::without_self_repair};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[test]
 fn a_leader_that_loses_its_disk_is_rejected_by_the_other_nodes() {
-    let mut cluster = Cluster::started(PROGRAM, 3);
+    let mut cluster = without_self_repair(3);
+    cluster.nodes().for_each(|node| cluster.start(node));
+    cluster.wait_for_leader(TIMEOUT);
     // The leader records the identity of each data directory in an entry after the first one of its term.
     wait_until(TIMEOUT, "the members to be recorded", || {
         cluster.nodes().all(|node| {
@@ -26,7 +25,7 @@ fn a_leader_that_loses_its_disk_is_rejected_by_the_other_nodes() {
     cluster.kill(lost);
     fs::remove_dir_all(cluster.data(lost)).expect("the directory exists");
     let leader = cluster.wait_for_leader(TIMEOUT);
-    cluster.flags = ["--request-timeout-ms", "3600000"].map(str::to_owned).to_vec();
+    cluster.flags.push("--request-timeout-ms=3600000".to_owned());
     cluster.start(lost);
     let expected = format!("this data directory is not the one that node {lost} had");
     wait_until(TIMEOUT, "the node to be rejected", || {

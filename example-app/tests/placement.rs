@@ -109,7 +109,7 @@ fn a_new_node_that_does_not_run_changes_nothing() {
 
 #[test]
 fn a_node_with_a_new_disk_gets_its_groups_and_roles_back() {
-    let mut cluster = start(3, 1, 4);
+    let mut cluster = crate::sharded::start_nodes(crate::health::without_self_repair(4), 3, 4);
     repeat(&cluster, &spread(&cluster, &[4]));
     write_keys(&cluster.address(1));
     let before = roles(&cluster, 1);

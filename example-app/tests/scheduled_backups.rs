@@ -54,20 +54,20 @@ impl Place {
         cluster
     }
 
-    /// Returns the sorted names that begin with `prefix`.
+    /// Returns the sorted names that begin with `prefix`, except for the directory of the log archive.
     fn names(&self, prefix: &str) -> Vec<String> {
         let entries = fs::read_dir(&self.files).into_iter().flatten().flatten();
         let mut names = Vec::from_iter(entries.filter_map(|entry| entry.file_name().into_string().ok()));
-        names.retain(|name| name.starts_with(prefix));
+        names.retain(|name| name.starts_with(prefix) && name != "archive");
         names.sort();
         names
     }
 
-    /// Returns the output of `check-config` for a new node, as an error if it fails.
+    /// Returns the output of `check-config` for the first node of a new cluster, as an error if it fails.
     fn check(&self, restore: &str) -> Result<String, String> {
         let mut check = Command::new(PROGRAM);
         check.args(["check-config", "--node-id=1", "--members=1=127.0.0.1:1", "--backup-to", &self.to]);
-        check.args(["--restore", restore, "--data"]).arg(self.files.with_extension("data"));
+        check.args(["--join=false", "--restore", restore, "--data"]).arg(self.files.with_extension("data"));
         let output = check.envs(self.variables.clone()).output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         if output.status.success() { Ok(text) } else { Err(text) }
@@ -235,7 +235,7 @@ fn the_log_and_the_status_name_backups_on_the_disk_of_the_data() {
 /// Each call can block for as long as a share is down.
 #[test]
 #[ignore = "needs strace"]
-fn only_the_thread_of_the_schedule_touches_the_destination() {
+fn only_the_threads_of_the_schedule_and_the_archive_touch_the_destination() {
     for subcommand in ["serve", "serve-sharded"] {
         in_directory(|place| {
             let mut cluster = place.cluster(subcommand, 1, &[]);
@@ -247,7 +247,8 @@ fn only_the_thread_of_the_schedule_touches_the_destination() {
             repeat(&cluster, "health --ignore-warnings");
             let calls = fs::read_to_string(file).unwrap();
             let calls = calls.lines().filter(|call| call.contains(&place.to) && !call.contains("execve"));
-            let (own, others): (Vec<_>, Vec<_>) = calls.partition(|call| call.contains("<raft-schedule>"));
+            let (own, others): (Vec<_>, Vec<_>) =
+                calls.partition(|call| call.contains("<raft-schedule>") || call.contains("<raft-archive>"));
             assert!(!own.is_empty() && others.is_empty(), "{others:#?}");
         });
     }

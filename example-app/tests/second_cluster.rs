@@ -7,15 +7,23 @@ use serde_json::json;
 use super::{
     PROGRAM,
     harness::{Cluster, wait_until},
-    health::{fails_with, get, raftctl},
+    health::{fails_with, get, raftctl, without_self_repair},
     membership::{run, wait_for_voters},
 };
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Starts node 1 alone, and adds two nodes.
-fn grown() -> Cluster {
-    let mut cluster = Cluster::growing(PROGRAM, 1, 2);
+/// Starts the `first` members, and waits for their leader.
+fn founded(mut cluster: Cluster, first: usize) -> Cluster {
+    cluster.first_members = first;
+    (1..=first).for_each(|node| cluster.start(node));
+    (1..=first).for_each(|node| cluster.wait_until_caught_up(node, TIMEOUT));
+    cluster
+}
+
+/// Starts node 1 alone, and adds the other two.
+fn grown(cluster: Cluster) -> Cluster {
+    let mut cluster = founded(cluster, 1);
     for node in [2, 3] {
         cluster.start(node);
         run(&cluster, &["member", "add", &node.to_string(), &cluster.address(node)]);
@@ -43,7 +51,7 @@ pub(crate) fn assert_refuses(cluster: &Cluster, node: usize) -> String {
 
 /// Lets node 1 lose its disk and lead alone, before the others return.
 pub(crate) fn with_retired_node() -> Cluster {
-    let mut cluster = grown();
+    let mut cluster = grown(without_self_repair(3));
     cluster.nodes().for_each(|node| cluster.kill(node));
     fs::remove_dir_all(cluster.data(1)).unwrap();
     cluster.start(1);
@@ -56,7 +64,7 @@ pub(crate) fn with_retired_node() -> Cluster {
 
 #[test]
 fn the_first_node_does_not_serve_after_it_has_lost_its_disk() {
-    let mut cluster = grown();
+    let mut cluster = grown(without_self_repair(3));
     write(&cluster, 1);
     cluster.kill(1);
     fs::remove_dir_all(cluster.data(1)).unwrap();
@@ -69,7 +77,7 @@ fn the_first_node_does_not_serve_after_it_has_lost_its_disk() {
 
 #[test]
 fn health_names_the_steps_for_a_former_volume_that_costs_the_quorum() {
-    let mut cluster = grown();
+    let mut cluster = grown(without_self_repair(3));
     let former = cluster.data(3).with_extension("former");
     cluster.kill(3);
     fs::rename(cluster.data(3), &former).unwrap();
@@ -90,7 +98,7 @@ fn health_names_the_steps_for_a_former_volume_that_costs_the_quorum() {
 fn the_leader_of_another_cluster_does_not_count_as_added() {
     let (cluster, mut other) = (Cluster::started(PROGRAM, 1), Cluster::new(PROGRAM, 2));
     let (address, data) = (other.address(2), other.data(2).display().to_string());
-    let alone = r#"exec "$0" serve --node-id 2 --data "$1" --address "$2" --members "2=$2""#;
+    let alone = r#"exec "$0" serve --join=false --node-id 2 --data "$1" --address "$2" --members "2=$2""#;
     other.under.insert(2, ["sh", "-c", alone, PROGRAM, &data, &address].map(String::from).into());
     other.start(2);
     (0..20).for_each(|_| write(&other, 2));
@@ -123,7 +131,7 @@ fn the_survivor_of_another_cluster_does_not_decide_the_verdict() {
 
 #[test]
 fn the_only_node_that_reaches_all_others_is_not_removed() {
-    let mut cluster = grown();
+    let mut cluster = grown(without_self_repair(3));
     for node in [2, 3] {
         cluster.kill(node);
         cluster.change_address(node);
@@ -152,7 +160,7 @@ fn a_node_outside_the_cluster_exports_no_verdict() {
 fn a_longer_member_list_points_to_member_add() {
     // A single node rejects the messages of the new nodes. A larger cluster refuses their connections.
     for old in [1, 2] {
-        let mut cluster = Cluster::growing(PROGRAM, old, old + 1);
+        let mut cluster = founded(without_self_repair(2 * old + 1), old);
         write(&cluster, 1);
         cluster.kill(1);
         cluster.first_members = 2 * old + 1;
@@ -170,10 +178,10 @@ fn nodes_without_the_backup_name_it() {
     let old = Cluster::started(PROGRAM, 1);
     let file = old.data(1).with_file_name("backup").to_str().unwrap().to_owned();
     run(&old, &["backup", "save", &file]);
-    let mut cluster = Cluster::new(PROGRAM, 3);
-    cluster.flags = vec!["--restore".to_owned(), file];
+    let mut cluster = without_self_repair(3);
+    cluster.flags.push(format!("--restore={file}"));
     cluster.start(1);
-    cluster.flags.clear();
+    cluster.flags.pop();
     cluster.start(2);
     cluster.start(3);
     assert!(assert_refuses(&cluster, 2).contains("the same backup"));
@@ -198,7 +206,7 @@ fn assert_addresses_are_shown(cluster: &Cluster) {
 
 #[test]
 fn nodes_of_a_grown_cluster_restart_at_new_addresses() {
-    let mut cluster = grown();
+    let mut cluster = grown(Cluster::new(PROGRAM, 3));
     // This node has no member list, so only its listen address changes.
     cluster.kill(3);
     cluster.change_address(3);

@@ -15,7 +15,7 @@ fn run(command: &mut Command) -> (Option<i32>, String) {
 fn with_settings(subcommand: &str, cluster: &Cluster) -> Command {
     let mut command = Command::new(PROGRAM);
     command
-        .args([subcommand, "--node-id=1", "--address", &cluster.address(1), "--data"])
+        .args([subcommand, "--join=false", "--node-id=1", "--address", &cluster.address(1), "--data"])
         .arg(cluster.data(1));
     command.arg(format!("--members=1={}", cluster.address(1)));
     command

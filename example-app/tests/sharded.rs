@@ -25,10 +25,13 @@ use crate::{
 
 /// Starts `first` nodes, and `joining` more that wait until they are added.
 pub(crate) fn start(first: usize, joining: usize, groups: u32) -> Cluster {
-    let mut cluster = Cluster::new(PROGRAM, first + joining);
+    start_nodes(Cluster::new(PROGRAM, first + joining), first, groups)
+}
+
+pub(crate) fn start_nodes(mut cluster: Cluster, first: usize, groups: u32) -> Cluster {
     (cluster.subcommand, cluster.first_members) = ("serve-sharded", first);
     let flags = format!("--groups {groups} --shards 32 --snapshot-entries 200 --segment-bytes 262144");
-    cluster.flags = flags.split(' ').map(str::to_owned).collect();
+    cluster.flags.extend(flags.split(' ').map(str::to_owned));
     cluster.nodes().for_each(|node| cluster.start(node));
     repeat(&cluster, "shard list");
     cluster

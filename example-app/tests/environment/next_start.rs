@@ -1,9 +1,10 @@
 //! The service manager and health know whether a node starts.
 
-use std::{fs, os::unix::net::UnixDatagram};
+use std::{fs, os::unix::net::UnixDatagram, process::Command};
 
 use super::{TIMEOUT, certificates, cluster};
 use crate::{
+    PROGRAM,
     harness::wait_until,
     health::{get, raftctl},
 };
@@ -27,8 +28,7 @@ fn only_a_node_that_listens_notifies_the_service_manager() {
 #[test]
 fn a_restarted_node_that_waits_for_a_leader_is_ready() {
     for groups in [None, Some(2)] {
-        let (mut cluster, mut message) =
-            (crate::health::healthy(crate::PROGRAM.as_ref(), 2, 0, groups), [0; 64]);
+        let (mut cluster, mut message) = (crate::health::healthy(PROGRAM.as_ref(), 2, 0, groups), [0; 64]);
         cluster.nodes().for_each(|node| cluster.kill(node));
         let manager = UnixDatagram::bind(cluster.path("notify")).unwrap();
         manager.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -66,16 +66,27 @@ fn health_fails_while_a_credential_would_prevent_the_next_start() {
 fn the_notices_follow_the_settings_file() {
     let mut cluster = cluster(1);
     let file = cluster.path("node.toml");
-    fs::write(&file, "").unwrap();
-    cluster.flags.extend(["--self-repair".to_owned(), format!("--config={}", file.display())]);
-    cluster.start(1);
+    fs::write(&file, "join = false").unwrap();
+    // The flags of a first member would override `join` in the file.
+    let mut command = Command::new(PROGRAM);
+    command.args([
+        "serve",
+        "--node-id=1",
+        "--address",
+        &cluster.address(1),
+        "--members",
+        &cluster.members(1),
+    ]);
+    command.arg("--data").arg(cluster.data(1)).arg("--config").arg(&file);
+    cluster.spawn(1, command).unwrap();
     for (content, notice) in [
-        ("", Some("Node 1: `join` is off")),
+        ("join = false", Some("Node 1: `join` is off")),
+        ("", None),
         ("join = true", None),
         ("join = true\nvoterz = 3", Some("voterz")),
         ("join = true\nvoters = 'many'", Some("could not restart")),
         ("join = true\ntrace = '/'", Some("could not restart")),
-        ("join = true\ncache_bytes_max = 9000000", None),
+        ("join = true\nlog_cache_bytes_max = 9000000", None),
     ] {
         fs::write(&file, content).unwrap();
         let (code, output) = raftctl(&cluster, 1, "health --wait 1m");

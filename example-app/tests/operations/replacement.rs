@@ -22,8 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 fn start(subcommand: &'static str, flags: &str) -> Cluster {
     let mut cluster = Cluster::new(PROGRAM, 8);
     (cluster.subcommand, cluster.first_members) = (subcommand, 3);
-    cluster.flags =
-        flags.split_whitespace().chain(["--self-repair", "--voters=3"]).map(str::to_owned).collect();
+    cluster.flags = flags.split_whitespace().chain(["--voters=3"]).map(str::to_owned).collect();
     (1..=3).for_each(|node| cluster.start(node));
     await_health(&cluster);
     cluster

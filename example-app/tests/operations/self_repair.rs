@@ -34,7 +34,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 fn start(nodes: usize, subcommand: &'static str, flags: &str) -> Cluster {
     let mut cluster = Cluster::new(PROGRAM, nodes);
     cluster.subcommand = subcommand;
-    cluster.flags = flags.split_whitespace().chain(["--self-repair"]).map(str::to_owned).collect();
+    cluster.flags = flags.split_whitespace().map(str::to_owned).collect();
     cluster.nodes().for_each(|node| cluster.start(node));
     await_health(&cluster);
     cluster
@@ -191,7 +191,7 @@ fn health_and_rebuild_leave_the_repair_to_the_cluster() {
 #[test]
 fn a_node_that_replaces_a_voter_in_repair_gets_its_vote() {
     let mut cluster = Cluster::new(PROGRAM, 4);
-    (cluster.first_members, cluster.flags) = (3, vec!["--self-repair".to_owned()]);
+    cluster.first_members = 3;
     cluster.nodes().for_each(|node| cluster.start(node));
     let ask = |command: &str| through(&cluster.address(1), command);
     wait_until(TIMEOUT, "health", || ask("health").is_ok());

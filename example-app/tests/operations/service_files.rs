@@ -68,6 +68,7 @@ fn the_node_of_the_unit_survives_a_reload_and_a_refused_start_is_restarted() {
         command
     };
     nodes.spawn(1, exec_start()).unwrap();
+    wait_until(TIMEOUT, "init", || raftctl(&address, &["init"]).is_ok());
     await_health(&nodes);
     assert!(values("ExecReload=").all(|line| line.contains("-HUP")));
     nodes.send_signal(1, "HUP");

@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 fn start(nodes: usize, subcommand: &'static str, flags: &str) -> Cluster {
     let mut cluster = Cluster::new(PROGRAM, nodes);
     (cluster.subcommand, cluster.first_members) = (subcommand, 3);
-    cluster.flags = flags.split_whitespace().chain(["--self-repair"]).map(str::to_owned).collect();
+    cluster.flags = flags.split_whitespace().map(str::to_owned).collect();
     (1..=3).for_each(|node| cluster.start(node));
     await_health(&cluster);
     cluster
@@ -244,8 +244,9 @@ fn a_node_joins_with_its_certificate_once_the_cluster_has_self_repair() {
     create_for(Duration::from_secs(90 * 86_400), certs.path(), ClusterId(1), &nodes).unwrap();
     let with_certs = |node| vec![("RAFT_CERTS", format!("{}/node-{node}", certs.path().display()))];
     (cluster.first_members, cluster.variables) = (1, [1, 2].map(|node| (node, with_certs(node))).into());
+    cluster.flags = vec!["--self-repair=false".to_owned()];
     cluster.start(1);
-    cluster.flags = vec!["--self-repair".to_owned()];
+    cluster.flags.clear();
     join(&mut cluster, 2, 1);
     cluster.wait_for_log(2, "it lacks `self_repair`");
     for (flag, line) in [("--self-repair", "it needs the setting `join`"), ("--join", "is a member")] {
@@ -277,7 +278,7 @@ fn health_names_the_spare_and_member_replace_uses_it() {
 fn health_promises_no_spare_for_a_witness() {
     let mut cluster = Cluster::new(PROGRAM, 4);
     (cluster.first_members, cluster.witness) = (3, Some(3));
-    cluster.flags = ["--self-repair", "--voters=3"].map(str::to_owned).into();
+    cluster.flags = vec!["--voters=3".to_owned()];
     (1..=3).for_each(|node| cluster.start(node));
     await_health(&cluster);
     cluster.witness = None;
@@ -339,7 +340,7 @@ fn a_node_asks_again_if_its_admission_is_lost() {
 #[test]
 fn a_frozen_machine_that_continues_does_not_displace_its_successor() {
     let mut cluster = Cluster::new(PROGRAM, 3);
-    (cluster.witness, cluster.flags) = (Some(3), vec!["--self-repair".to_owned()]);
+    cluster.witness = Some(3);
     cluster.nodes().for_each(|node| cluster.start(node));
     await_health(&cluster);
     let leader = cluster.wait_for_leader(TIMEOUT);

@@ -57,7 +57,7 @@ fn init_restores_from_a_bucket_and_leaves_no_download() {
     for subcommand in ["serve", "serve-sharded"] {
         in_bucket(|place, _| {
             wait_for_new_backup(&place.start(subcommand, 1, &[]));
-            let mut cluster = place.cluster(subcommand, 3, &["--join", "--self-repair", "--cluster-id=2"]);
+            let mut cluster = place.cluster(subcommand, 3, &["--join", "--cluster-id=2"]);
             cluster.nodes().for_each(|node| cluster.start(node));
             let refusal = raftctl(&cluster, "init").unwrap_err();
             let last = refusal.rsplit(' ').next().unwrap();
@@ -171,7 +171,7 @@ fn no_secret_reaches_the_log_the_status_or_an_error() {
 #[ignore = "needs rclone"]
 fn the_log_archive_in_a_bucket_outlasts_a_hang_and_expires() {
     in_bucket(|place, server| {
-        let flags = ["--log-archive", "--archive-interval=1s", "--backup-keep=2", "--snapshot-entries=10"];
+        let flags = ["--archive-interval=1s", "--backup-keep=2", "--snapshot-entries=10"];
         let cluster = place.start("serve", 1, &flags);
         let archive = Place::directory(place.files.join("archive"));
         let first = wait_for(TIMEOUT, "a file", || archive.names("cluster1-").into_iter().next());
