@@ -1,10 +1,10 @@
 //! `raftctl health` judges the cluster, whichever of the addresses comes first.
 
 use raft_actor::{
-    NodeId,
+    FRAMEWORK_VERSION, NodeId,
     types::{ClusterId, LogId},
 };
-use raft_actor_client::Cluster;
+use raft_actor_client::{Cluster, HealthReport};
 use serde_json::{Value, json};
 
 use crate::{
@@ -63,8 +63,16 @@ fn only_a_newer_member_list_of_the_same_cluster_overrules_a_node() {
     let foreign = Cluster { cluster_id: ClusterId(99), ..without.clone() };
     let mut older = without.clone();
     older.members.log_id = LogId::ZERO;
+    let respond = |(cluster, is_healthy): (&Cluster, bool)| {
+        let mut health = HealthReport::default();
+        (health.is_healthy, health.is_working) = (is_healthy, is_healthy);
+        health.framework_versions.insert(cluster.collected_by, Some(FRAMEWORK_VERSION.to_owned()));
+        let mut body = json!(Cluster { is_healthy, ..cluster.clone() });
+        body["health"] = json!(health);
+        always("200 OK", &body.to_string())
+    };
     let codes = [without, with, foreign, older].map(|second| {
-        let both = [&isolated, &second].map(|cluster| always("200 OK", &json!(cluster).to_string()));
+        let both = [(&isolated, false), (&second, true)].map(respond);
         exit_code(&both.join(","), "health")
     });
     assert_eq!(codes, [0, 10, 10, 10]);
