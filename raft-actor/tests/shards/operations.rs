@@ -10,6 +10,7 @@ use raft_actor::{
     runtime::Runtime,
     sessions::{SessionCommand, SessionLimits},
     shards::{MAP_GROUP, MapChange, ShardMap, shard_of},
+    status::Cause,
     storage::GroupStorage,
     types::{HardState, LogId, LogIndex, Term},
 };
@@ -21,6 +22,7 @@ use raft_actor_testkit::{
 use super::{
     cluster::{Cluster, NODES, SHARDS, join, leave},
     counters::Command::{Increment, WithoutKey},
+    lost_entries::health,
 };
 use crate::support::simulate;
 
@@ -264,9 +266,30 @@ fn a_group_that_has_no_members_in_the_map_returns_with_its_data() {
 }
 
 #[test]
-fn a_node_stops_if_a_group_cannot_start() {
+fn a_node_keeps_its_other_groups_and_fails_health_if_a_group_cannot_start() {
     simulate(1, async |simulator| {
         let cluster = Cluster::start(&simulator).await;
+        let disks = &cluster.machines[&NodeId(5)].disks;
+        disks.lock().unwrap().entry(GroupId(3)).or_default().inject(DiskFault::Full, 0);
+        cluster.change(join(3, &[])).await;
+        cluster.sleep(5000).await;
+        let problems = health(&cluster).await.groups.into_values().flat_map(|it| it.problems);
+        assert_eq!(Vec::from_iter(problems), [(NodeId(5), Cause::Failed)]);
+        cluster.restart(NodeId(5)).await;
+        cluster.sleep(30_000).await;
+        assert!(health(&cluster).await.is_healthy());
+    });
+}
+
+#[test]
+fn without_self_repair_a_node_stops_if_a_group_cannot_start() {
+    simulate(1, async |simulator| {
+        let cluster = Cluster::start(&simulator).await;
+        cluster.configure(|config| config.self_repair = false);
+        for id in NODES {
+            cluster.restart(id).await;
+        }
+        cluster.settled().await;
         let disks = &cluster.machines[&NodeId(5)].disks;
         disks.lock().unwrap().entry(GroupId(3)).or_default().inject(DiskFault::Full, 0);
         cluster.node(1).change(join(3, &[])).await.unwrap();
