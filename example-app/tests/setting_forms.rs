@@ -84,9 +84,10 @@ fn check_config_needs_the_backup_until_the_node_has_data() {
     std::fs::write(backup.with_extension("20240101"), "").unwrap();
     let with_backup =
         |command, cluster: &Cluster| run(with_settings(command, cluster).arg("--restore").arg(&backup));
-    for command in ["check-config", "serve", "check-config"] {
+    // A start can succeed later, if the file or a leader appears.
+    for (command, expected) in [("check-config", 1), ("serve", 75), ("check-config", 1)] {
         let (code, error) = with_backup(command, &cluster);
-        assert!(code == Some(1) && error.contains("backup"), "{command}: {error}");
+        assert!(code == Some(expected) && error.contains("backup"), "{command}: {error}");
     }
     cluster.start(1);
     cluster.wait_for_leader(Duration::from_secs(20));

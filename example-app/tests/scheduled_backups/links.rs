@@ -129,7 +129,9 @@ fn a_restore_exits_with_75_only_if_a_restart_can_help() {
     let servers =
         [(mock::always("503 Slow Down", ""), 75), (closed, 75), (mock::always("403 Forbidden", ""), 1)];
     let clusters = servers.map(|(address, code)| {
-        let mut cluster = bucket_at(&address, root.path()).cluster("serve", 1, &["--restore=s3://bucket/a"]);
+        // With self-repair, a restart can always help, because a leader may appear.
+        let flags = ["--restore=s3://bucket/a", "--self-repair=false"];
+        let mut cluster = bucket_at(&address, root.path()).cluster("serve", 1, &flags);
         cluster.start(1);
         (cluster, code)
     });
