@@ -149,6 +149,11 @@ impl Protocol {
                 self.reject_if_removed(from, sender);
                 return !self.abstains();
             }
+            // A node that has yielded to this backup and joins denies every pre-vote. That is no objection,
+            // unless it has seen a later term.
+            Message::RequestVoteReply(reply) if reply.pre_vote && sender.genesis == 0 && self.is_new() => {
+                return reply.term > self.log.last().term;
+            }
             Message::IdentityMismatch(reason) => self.is_empty() && self.is_evidence(from, sender, reason),
             Message::AppendEntries(_) | Message::InstallSnapshot(_) if self.was_always_alone() => {
                 self.membership().genesis() == sender.genesis
