@@ -157,6 +157,7 @@ fn a_command_that_fails_only_on_followers_stands_and_leaves_the_format_unchanged
 fn a_leader_gets_its_state_from_a_follower_that_has_failed_on_a_later_command() {
     simulate(1, async |simulator| {
         let site = Site::running(&simulator, FRAGILE).await;
+        site.take_first_snapshots().await;
         let [leader, next, _] = site.roles().await;
         site.set_build(leader, FIXED);
         site.cluster.set_work_time(leader, 500);
@@ -187,12 +188,13 @@ fn queued_panics_replay_a_long_log_only_once() {
             (site.cluster.config.append_bytes_max, site.cluster.config.large_state_bytes) =
                 (4096, large_state_bytes);
             site.start_all(FRAGILE).await;
-            let leader = site.leader().await;
+            site.take_first_snapshots().await;
+            let (leader, earlier_calls) = (site.leader().await, site.calls());
             site.submit(leader, &[Command::Add(1); 1000], 1000).await;
             site.cluster.set_work_time(leader, 30);
             site.submit(leader, &[1, 2, 3, 4, 5].map(Command::Poison), 1000).await;
             site.expect_sum(1000).await;
-            assert_eq!(site.calls(), 3 * 1000 + 1000 + 5);
+            assert_eq!(site.calls() - earlier_calls, 3 * 1000 + 1000 + 5);
         });
     }
 }
@@ -226,6 +228,8 @@ fn a_panic_in_fire_is_never_skipped_and_the_nodes_serve_local_reads_until_a_fixe
             let status = site.status(leader).await;
             assert!(status.replication_error.unwrap().contains("no skip helps"));
             let refused = site.node(leader).skip_command(status.applied_index.next()).await;
+            assert!(matches!(refused, Err(ChangeError::FailedCommand { .. })), "{refused:?}");
+            let refused = site.node(leader % 3 + 1).add_learner(NodeId(4), "node-4").await;
             assert!(matches!(refused, Err(ChangeError::FailedCommand { .. })), "{refused:?}");
             assert_eq!(site.sum(2, Consistency::Local).await, Ok(7));
             assert!(matches!(
