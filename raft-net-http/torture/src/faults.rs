@@ -203,7 +203,7 @@ impl Torture {
         let id = NodeId(node as u64);
         let has_shards = self.cluster.form == Form::Sharded && !self.is_idle(node)?;
         let votes = has_shards || voters.contains(&id);
-        let is_named = health.problems.iter().any(|it| it.nodes.contains(&id) && it.name != "join_is_off");
+        let is_named = health.problems.iter().any(|it| it.nodes.contains(&id));
         Ok(is_named && !(votes && health.is_healthy))
     }
 

@@ -101,8 +101,7 @@ impl Torture {
         let housekeeping = if plan.has_frequent_housekeeping() { FREQUENT_HOUSEKEEPING } else { "" };
         let timeout = VOTER_TIMEOUT.as_secs();
         let flags = format!(
-            "--join --archive-interval 10s --voters {VOTERS} --voter-timeout {timeout}s {housekeeping} \
-             --backup-to"
+            "--archive-interval 10s --voters {VOTERS} --voter-timeout {timeout}s {housekeeping} --backup-to"
         );
         self.cluster.flags = flags.split_whitespace().map(Into::into).chain([backups.into()]).collect();
         (1..=VOTERS).try_for_each(|node| self.cluster.start(node))?;

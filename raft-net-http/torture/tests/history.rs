@@ -334,7 +334,7 @@ mod as_root {
         };
         start(&mut processes, "");
         put();
-        let flags = "--log-archive --archive-interval 1s --backup-interval 9000d --request-timeout-ms 1000";
+        let flags = "--archive-interval 1s --backup-interval 9000d --request-timeout-ms 1000";
         start(&mut processes, flags);
         processes.wait_for_log(1, "saved and verified a backup");
         let problems = || format!("{:?}", operator.cluster_health().map(|it| it.1.problems));
@@ -355,7 +355,7 @@ mod as_root {
             });
         }
 
-        start(&mut processes, "--log-archive --archive-interval 1s --backup-interval 5s --backup-keep 1");
+        start(&mut processes, "--archive-interval 1s --backup-interval 5s --backup-keep 1");
         processes.wait_for_log(1, "deleted files of the log archive");
         wait_until(TIMEOUT, "the end of the alarms", || !problems().contains("archive_"));
         processes.kill(1);

@@ -98,7 +98,7 @@ mod start {
         let mut run = |wrapper: Vec<String>| {
             let mut command = Command::new("env");
             command.args(wrapper).arg(env!("CARGO_BIN_EXE_test-app")).env(FORM_VARIABLE, "Stored");
-            command.args(processes.node_flags(1, 1)).arg("--self-repair");
+            command.args(processes.node_flags(1, 1));
             let logged = processes.log(1).len();
             processes.spawn(1, command).unwrap();
             wait_for(Duration::from_secs(60), "the start", || match processes.take_exit(1) {
