@@ -40,8 +40,7 @@ fn an_invalid_value_is_refused_with_its_cause() {
         ("backup_interval", "60", "unit"),
         ("backup_keep", "0", "at least 1"),
     ] {
-        let problems =
-            load(SMALLEST, &[], &[(name, value), ("self_repair", "on")]).expect_err(value).problems;
+        let problems = load(SMALLEST, &[], &[(name, value)]).expect_err(value).problems;
         assert!(
             problems.len() == 1 && problems[0].contains(name) && problems[0].contains(cause),
             "{problems:?}"
@@ -51,6 +50,20 @@ fn an_invalid_value_is_refused_with_its_cause() {
     assert_eq!(settings.raft.backup_to.as_deref(), Some("s3://bucket/a"));
     let inside = load(SMALLEST, &[], &[("backup_to", "./d/backups")]).unwrap().check().unwrap_err();
     assert!(inside.to_string().contains("is in the data directory"), "{inside}");
+}
+
+#[test]
+fn the_check_refuses_a_file_in_the_place_of_the_log_archive() {
+    let directory = tempfile::tempdir().unwrap();
+    let check = |log_archive| {
+        let flags = [("backup_to", directory.path().to_str().unwrap()), ("log_archive", log_archive)];
+        load(SMALLEST, &[], &flags).unwrap().check().map_err(|error| error.to_string())
+    };
+    assert_eq!(check("true"), Ok(()));
+    std::fs::write(directory.path().join("archive"), "").unwrap();
+    let error = check("true").unwrap_err();
+    assert!(error.contains("backup_to: ") && error.contains("/archive is not a directory"), "{error}");
+    assert_eq!(check("false"), Ok(()));
 }
 
 #[test]
@@ -96,7 +109,8 @@ fn the_advice_names_the_newest_backup_of_each_lineage_with_its_size() {
     }
     std::fs::write(directory.path().join(name(2018)), "damaged").unwrap();
     let place = directory.path().to_str().unwrap();
-    let advice = load(SMALLEST, &[], &[("restore", place)]).unwrap().check().unwrap_err().to_string();
+    let settings = load(SMALLEST, &[], &[("restore", place), ("join", "false")]).unwrap();
+    let advice = settings.check().unwrap_err().to_string();
     for part in [
         format!("{} has {} bytes, and {} has {} bytes", name(2021), sizes[2], name(2020), sizes[1]),
         format!("omits 1 damaged or unreadable file(s), the newest being {}", name(2018)),

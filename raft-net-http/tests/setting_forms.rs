@@ -159,7 +159,9 @@ fn the_check_finds_what_would_stop_the_start_and_creates_nothing() {
     fs::write(path("file"), "no backup").unwrap();
     let data = path("new/data");
     let check = |flags: &[(&str, &str)]| {
-        load(SMALLEST, &[("RAFT_DATA", &data)], flags).unwrap().check().map_err(|error| error.to_string())
+        // Only a node that creates its cluster uses `restore` and `priorities` when it starts.
+        let environment = [("RAFT_DATA", data.as_str()), ("RAFT_JOIN", "false")];
+        load(SMALLEST, &environment, flags).unwrap().check().map_err(|error| error.to_string())
     };
     for (name, value, problem) in [
         ("address", "0.0.0.0:1", "address: other machines can reach 0.0.0.0:1"),

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, io::Write, path::PathBuf, time::Duration};
 
-use raft_actor::{GroupId, StartError, TokioRuntime, config::Config, types::NodeId};
+use raft_actor::{GroupId, TokioRuntime, config::Config, types::NodeId};
 use raft_actor_testkit::{MemoryLog, MemorySnapshots};
 use raft_net_http::settings::{self, DEFINITIONS, Definition, Settings, SettingsError, Sources};
 
@@ -198,8 +198,9 @@ fn impossible_settings_are_rejected() {
 }
 
 #[test]
-fn a_node_must_be_a_member() {
-    let error = load(SMALLEST, &[], &[("node_id", "7")]).expect_err("the node is not a member");
+fn a_node_that_creates_its_cluster_must_be_a_member() {
+    let error =
+        load(SMALLEST, &[], &[("node_id", "7"), ("join", "false")]).expect_err("the node is not a member");
     assert_eq!(error.problems, ["members: this node (7) is missing"]);
 }
 
@@ -221,7 +222,7 @@ fn witnesses_and_priorities_must_belong_to_members() {
             "priorities: node 3 is not one of the members",
         ]
     );
-    let wrong = problems(&[("witness", "true")]);
+    let wrong = problems(&[("witness", "true"), ("join", "false")]);
     assert!(wrong[0].contains("`witnesses` contains this node (1)"), "{wrong:?}");
 }
 
@@ -259,7 +260,8 @@ fn a_program_can_add_settings() {
 #[tokio::test]
 async fn each_group_keeps_its_members_and_has_its_own_trace_and_backup() {
     let folder = tempfile::tempdir().unwrap();
-    let mut settings = load(SMALLEST, &[], &[("members", "1=127.0.0.1:1,2=127.0.0.1:2")]).unwrap();
+    let flags = [("members", "1=127.0.0.1:1,2=127.0.0.1:2"), ("join", "false")];
+    let mut settings = load(SMALLEST, &[], &flags).unwrap();
     settings.trace = Some(folder.path().join("trace"));
     let groups = settings.groups(TokioRuntime::current());
     let builder = |group| {
@@ -273,10 +275,8 @@ async fn each_group_keeps_its_members_and_has_its_own_trace_and_backup() {
 
     settings.restore = Some(folder.path().join("missing.backup"));
     let error = settings.configure(builder(8)).unwrap().start().await.unwrap_err();
-    assert!(
-        matches!(&error, StartError::Backup { file, .. } if file.ends_with("missing.backup.8")),
-        "{error}"
-    );
+    let expected = format!("cannot restore the backup {}:", folder.path().join("missing.backup.8").display());
+    assert!(error.to_string().contains(&expected), "{error}");
 
     settings.restore = Some("s3://bucket/orders.backup".into());
     assert!(settings.configure(builder(9)).is_err_and(|it| it.to_string().contains("restore: a URL needs")));

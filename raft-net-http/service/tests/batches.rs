@@ -19,7 +19,7 @@ use crate::{
 fn start() -> Cluster<Service<Counters>> {
     Cluster::start(async |settings| {
         let raft = Service::builder(Counters::default()).settings(patient(settings)).start().await?;
-        tokio::spawn(raft.clone().with_queries().serve(|_| {}));
+        tokio::spawn(raft.clone().with_queries().with_client_routes().serve(|_| {}));
         Ok(raft)
     })
 }
@@ -69,7 +69,7 @@ async fn each_write_is_applied_once_if_the_leader_dies_under_load() {
 async fn a_batch_spans_groups_and_survives_the_death_of_a_leader() {
     let mut cluster = Cluster::start(async |settings| {
         let builder = ShardedService::<Counters>::builder().initial_groups(2).shards(4);
-        let raft = builder.settings(patient(settings)).start().await?;
+        let raft = builder.settings(patient(settings)).start().await?.with_client_routes();
         tokio::spawn(raft.clone().serve(|_| {}));
         Ok(raft)
     });

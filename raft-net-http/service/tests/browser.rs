@@ -60,7 +60,7 @@ fn start(origin: String) -> Cluster<Service<Board>> {
     Cluster::start(async move |settings| {
         let raft = Service::builder(Board::default()).settings(settings).start().await?;
         let origin = origin.clone();
-        tokio::spawn(raft.clone().with_public_routes("/api").serve(move |app| {
+        tokio::spawn(raft.clone().with_public_routes("/api").with_client_routes().serve(move |app| {
             let cors = DefaultHeaders::new()
                 .add(("access-control-allow-origin", origin.as_str()))
                 .add(("access-control-allow-credentials", "true"));
@@ -80,6 +80,8 @@ fn call(browser: &Browser, address: &str, path: &str, options: &Value) -> Value 
 
 async fn assert_the_framework_is_closed(browser: &Browser, raft: &Service<Board>, address: &str) {
     let (write, snapshot, command) = ("/raft/v1/write", "/raft/v1/snapshot", r#""forged""#);
+    // The first snapshot precedes all commands.
+    let applied = raft.node().status().await.applied_index;
     let as_json = json!({ "body": command, "headers": { "content-type": "application/json" } });
     assert_eq!(call(browser, address, write, &as_json), "failed");
     assert_eq!(call(browser, address, "/raft/v1/status", &json!({ "method": "GET" })), "failed");
@@ -90,7 +92,8 @@ async fn assert_the_framework_is_closed(browser: &Browser, raft: &Service<Board>
     let is_written = |board: &Board| board.1.contains_key("forged");
     let expect_effects = async |expected: bool| {
         until(async || raft.read(is_written).await.inspect(|it| assert_eq!(*it, expected)).is_ok()).await;
-        assert_eq!(raft.node().status().await.snapshot.is_some(), expected);
+        let latest = raft.node().status().await.snapshot;
+        assert_eq!(latest.is_some_and(|it| it.last.index >= applied), expected);
     };
     expect_effects(false).await;
     // The same requests work without a browser.

@@ -1,6 +1,6 @@
 //! What a service does unless its program or its operator asks for something else.
 
-use std::fs::File;
+use std::{env, fs::File, process::Command};
 
 use raft_service::{Consistency, Service};
 
@@ -24,9 +24,14 @@ async fn the_client_routes_are_closed_until_the_program_opens_them() {
             let json = ["content-type: application/json"];
             exchange(connect(&raft.settings().address), &format!("POST {path}"), &json, body).status
         };
+        let has_notice = || {
+            let cluster = exchange(connect(&raft.settings().address), "GET /raft/v1/cluster", &[], "");
+            cluster.body.contains("route_is_closed")
+        };
+        assert_eq!((post(("/add", "a")), has_notice()), (200, false));
         let write = ("/raft/v1/write", r#"{"type":"Add","key":"a","amount":1}"#);
         assert_eq!([write, ("/raft/v1/session", "{}"), ("/raft/v1/query", r#""a""#)].map(post), expected);
-        assert_eq!(post(("/add", "a")), 200);
+        assert_eq!(has_notice(), expected.contains(&403));
         raft.node().shutdown().await;
     }
 }
@@ -57,6 +62,22 @@ fn only_a_trial_creates_itself() {
     assert!(!joins(&[("members", "1=node1:1"), ("drill", "true")]));
     assert!(try_settings(directory.path(), &[("join", "auto"), ("drill", "true"), three]).is_err());
     assert!(joins(&[three]));
+}
+
+/// The variable belongs to the process, so each value needs a child.
+#[test]
+fn an_empty_node_waits_unless_the_variable_for_development_is_on() {
+    if env::var_os("PRINT_JOIN").is_some() {
+        let directory = tempfile::tempdir().unwrap();
+        return println!("joins: {}", settings(directory.path(), &[("join", "auto")]).join);
+    }
+    for (value, joins) in [("0", true), ("false", true), ("", true), ("1", false)] {
+        let mut child = Command::new(env::current_exe().unwrap());
+        child.args(["--exact", "defaults::an_empty_node_waits_unless_the_variable_for_development_is_on"]);
+        child.arg("--nocapture").env("PRINT_JOIN", "1").env("RAFT_DEVELOPMENT", value);
+        let output = String::from_utf8(child.output().unwrap().stdout).unwrap();
+        assert!(output.contains(&format!("joins: {joins}")), "{value:?}: {output}");
+    }
 }
 
 #[test]

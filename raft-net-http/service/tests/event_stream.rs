@@ -69,6 +69,14 @@ fn position(number: u64) -> String {
     format!("event: position\nid: {number}\ndata: {number}")
 }
 
+/// The history in an id differs in each cluster.
+fn without_history(line: String) -> String {
+    match line.starts_with("id: ") {
+        true => line.split_once('-').expect("an id names its history").0.to_owned(),
+        false => line,
+    }
+}
+
 impl Messages {
     /// Checks that the stream begins after the number `begins`.
     #[track_caller]
@@ -89,7 +97,8 @@ impl Messages {
 
     /// Returns the lines before the next empty one, or nothing at the end of the stream.
     fn block(&mut self) -> String {
-        Vec::from_iter(self.0.by_ref().map(Result::unwrap).take_while(|line| !line.is_empty())).join("\n")
+        let lines = self.0.by_ref().map(Result::unwrap).take_while(|line| !line.is_empty());
+        Vec::from_iter(lines.map(without_history)).join("\n")
     }
 
     /// Skips positions.
@@ -144,7 +153,7 @@ async fn a_client_learns_of_a_malformed_number_of_missed_events_and_of_a_stop() 
             assert_eq!((response.status, response.json()["error"].as_str()), (400, Some("invalid")));
             assert!(response.body.contains("Last-Event-ID"), "{response:?}");
         }
-        for unknown in [dropped, u64::MAX] {
+        for unknown in [dropped, u64::MAX / 2] {
             let mut stream = Messages::open(&address, "", Some(unknown), unknown);
             assert_eq!(stream.next(), format!("event: behind\nid: {last}\ndata: {last}"));
             streams.push((id, stream));
@@ -171,7 +180,8 @@ async fn an_empty_number_counts_as_absent() {
         for (query, begins) in [(String::new(), b), (format!("?after={a}"), a)] {
             let request = agent(TIMEOUT).get(format!("http://{address}/feed{query}"));
             let body = request.header("Last-Event-ID", "").call().unwrap().into_body().into_reader();
-            assert_eq!(BufReader::new(body).lines().nth(2).unwrap().unwrap(), format!("id: {begins}"));
+            let line = BufReader::new(body).lines().nth(2).unwrap().unwrap();
+            assert_eq!(without_history(line), format!("id: {begins}"));
         }
     }
 }

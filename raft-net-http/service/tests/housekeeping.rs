@@ -26,7 +26,7 @@ fn start(election_timeout: Duration) -> Cluster<Service<Counters>> {
         (raft.large_state_bytes, raft.trailing_entries) = (1, 0);
         (raft.election_timeout_min, raft.election_timeout_max) = (election_timeout, election_timeout * 5 / 4);
         let raft = Service::builder(Counters::default()).settings(patient(settings)).start().await?;
-        tokio::spawn(raft.clone().serve(|_| ()));
+        tokio::spawn(raft.clone().with_client_routes().serve(|_| ()));
         Ok(raft)
     })
 }
@@ -105,7 +105,7 @@ async fn backups_to_an_unwritable_destination_move_no_leadership() {
         (raft.backup_to, raft.backup_interval) = (Some(path.display().to_string()), Duration::from_secs(1));
         raft.large_state_bytes = 1;
         let raft = Service::builder(Counters::default()).settings(patient(settings)).start().await?;
-        tokio::spawn(raft.clone().serve(|_| ()));
+        tokio::spawn(raft.clone().with_client_routes().serve(|_| ()));
         Ok(raft)
     });
     let client: Client<Counters> =
@@ -118,7 +118,8 @@ async fn backups_to_an_unwritable_destination_move_no_leadership() {
         assert_eq!(cluster.node(id).node().meters().await.unwrap().planned_transfers, 0);
     }
     let entries = || std::fs::read_dir(share.path()).unwrap().flatten().map(|entry| entry.path());
-    Vec::from_iter(entries()).into_iter().for_each(|part| std::fs::remove_dir(part).unwrap());
+    let parts = Vec::from_iter(entries().filter(|path| !path.ends_with("archive")));
+    parts.into_iter().for_each(|part| std::fs::remove_dir(part).unwrap());
     until(async || entries().any(|path| path.extension().is_some_and(|it| it == "backup"))).await;
 }
 
@@ -156,7 +157,7 @@ async fn each_write_counts_once_if_a_node_is_killed_while_it_serializes_a_clone(
     let mut cluster = Cluster::start(async |mut settings| {
         (settings.raft.digest_interval, settings.raft.trailing_entries) = (Duration::ZERO, 0);
         let raft = Service::builder(Cloned(0)).settings(patient(settings)).start().await?;
-        tokio::spawn(raft.clone().serve(|_| ()));
+        tokio::spawn(raft.clone().with_client_routes().serve(|_| ()));
         Ok(raft)
     });
     let client: Client<Cloned> =

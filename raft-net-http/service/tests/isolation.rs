@@ -121,7 +121,7 @@ fn a_panic_in_a_query_gives_a_json_error() {
 fn a_panic_in_a_query_of_a_shard_gives_a_json_error() {
     let cluster = Cluster::start(async |settings| {
         let builder = ShardedService::<Board>::builder().initial_groups(1).shards(1);
-        tokio::spawn(builder.settings(patient(settings)).start().await?.serve(|_| {}));
+        tokio::spawn(builder.settings(patient(settings)).start().await?.with_client_routes().serve(|_| {}));
         Ok(())
     });
     assert_queries_survive_a_panic(cluster.addresses());

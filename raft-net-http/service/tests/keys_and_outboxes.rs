@@ -102,20 +102,22 @@ async fn serve(
             let routes = open!(raft, receivers, Service<Till>);
             let router = Router::new().route("/{user}", routing::post(pay_in_axum)).with_state(raft.clone());
             match form {
-                Form::Axum => tokio::spawn(raft.serve_axum(Router::new().nest("/pay", router))),
-                _ => tokio::spawn(raft.serve(routes)),
+                Form::Axum => {
+                    tokio::spawn(raft.with_client_routes().serve_axum(Router::new().nest("/pay", router)))
+                }
+                _ => tokio::spawn(raft.with_client_routes().serve(routes)),
             };
         }
         Form::Store => {
             let raft = store::builder::<StoredTill>().settings(settings).start().await?;
             let routes = open!(raft, receivers, StoreService<StoredTill>);
-            tokio::spawn(raft.serve(routes));
+            tokio::spawn(raft.with_client_routes().serve(routes));
         }
         Form::Shards => {
             let builder = ShardedService::<Till>::builder().shards(4).initial_groups(1);
             let raft = builder.settings(settings).start().await?;
             let routes = open!(raft, receivers, ShardedService<Till>);
-            tokio::spawn(raft.clone().serve(routes));
+            tokio::spawn(raft.clone().with_client_routes().serve(routes));
             return Ok(Some(raft));
         }
     }

@@ -100,10 +100,10 @@ async fn the_results_of_a_batch_count_when_they_are_produced() {
         let address = settings.address.clone();
         if is_sharded {
             let builder = ShardedService::<Blobs>::builder().shards(1).settings(settings);
-            tokio::spawn(builder.start().await.unwrap().serve(|_| {}));
+            tokio::spawn(builder.start().await.unwrap().with_client_routes().serve(|_| {}));
         } else {
             let raft = Service::builder(Blobs).settings(settings).start().await.unwrap();
-            tokio::spawn(raft.with_queries().serve(|_| {}));
+            tokio::spawn(raft.with_queries().with_client_routes().serve(|_| {}));
         }
         let sizes = [vec![4 << 20; 40], vec![3]].concat();
         for (route, error, errors) in [("write", "exceed 32 MiB", 32), ("query", "too_large", 39)] {
@@ -129,7 +129,7 @@ async fn the_results_of_shards_on_another_node_count_on_both_nodes() {
     let address = router.address.clone();
     let start = async |settings| {
         let raft = ShardedService::<Blobs>::builder().shards(1).settings(settings).start().await.unwrap();
-        tokio::spawn(raft.clone().serve(|_| {}));
+        tokio::spawn(raft.clone().with_client_routes().serve(|_| {}));
         raft
     };
     let (owner, router) = (start(owner).await, start(router).await);

@@ -160,7 +160,7 @@ async fn the_calls_of_a_sharded_client_leave_a_frozen_leader_before_their_timeou
     let cluster = Cluster::start(async move |settings| {
         let builder = ShardedService::<Counters>::builder().shards(4).initial_groups(1);
         let raft = builder.settings(patient(settings)).start().await?;
-        tokio::spawn(raft.clone().serve(|_| ()));
+        tokio::spawn(raft.clone().with_client_routes().serve(|_| ()));
         Ok(raft)
     });
     let (frozen, mut addresses) = (watch::Sender::new(0), Vec::new());
@@ -235,7 +235,7 @@ async fn a_sharded_client_never_uses_the_address_of_another_cluster() {
             settings.cluster_id = ClusterId(id);
             let builder = ShardedService::<Counters>::builder().shards(2).initial_groups(1);
             let raft = builder.settings(settings).start().await?;
-            tokio::spawn(raft.clone().serve(|_| ()));
+            tokio::spawn(raft.clone().with_client_routes().serve(|_| ()));
             Ok(raft)
         })
     });
@@ -260,7 +260,7 @@ async fn the_shards_of_a_client_share_their_knowledge_of_a_frozen_node() {
     let cluster = Cluster::start(async move |settings| {
         let builder = ShardedService::<Counters>::builder().shards(128).initial_groups(1);
         let raft = builder.settings(patient(settings)).start().await?;
-        tokio::spawn(raft.clone().serve(|_| ()));
+        tokio::spawn(raft.clone().with_client_routes().serve(|_| ()));
         Ok(raft)
     });
     let (frozen, queries) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::<AtomicU64>::default());

@@ -61,7 +61,7 @@ async fn send<T: JsonSchema + Serialize + DeserializeOwned + Send + Sync + 'stat
         .start()
         .await
         .unwrap();
-    let server = tokio::spawn(raft.clone().with_openapi_for_writes().serve(|_| {}));
+    let server = tokio::spawn(raft.clone().with_openapi_for_writes().with_client_routes().serve(|_| {}));
     let response =
         exchange(connect(&raft.settings().address), request, &["content-type: application/json"], body);
     raft.node().shutdown().await;

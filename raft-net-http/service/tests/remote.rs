@@ -12,7 +12,7 @@ async fn a_client_writes_and_queries_through_each_node_of_a_cluster() {
     let cluster = Cluster::start(async |settings| {
         let framework = FRAMEWORKS[settings.node_id.0 as usize % 2];
         let raft = Service::builder(Counters::default()).settings(patient(settings)).start().await?;
-        tokio::spawn(framework.serve(raft.with_queries()));
+        tokio::spawn(framework.serve(raft.with_client_routes().with_queries()));
         Ok(())
     });
     let addresses = cluster.addresses();

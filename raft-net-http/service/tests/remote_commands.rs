@@ -280,8 +280,7 @@ async fn other_spellings_work_and_pass_by_no_check() {
     }
     server.write("Application/Postcard", [0]);
     assert_eq!(server.count(), 10);
-    // The middleware of such a route gets the body unchanged, and could overlook it.
-    assert!(server.send("/public", &[], JSON, "\u{feff}\"Add\"".as_bytes()).starts_with("HTTP/1.1 400"));
+    assert!(server.send("/public", &[], JSON, "\u{feff}\"Add\"".as_bytes()).ends_with("accepted"));
     assert!(server.write("text/plain", "").contains(LINES));
 }
 

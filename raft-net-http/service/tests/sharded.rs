@@ -103,7 +103,7 @@ fn pair(directory: &Path, flags: &[(&str, &str)]) -> [Settings; 2] {
 async fn start<C: Item>(settings: &Settings) -> ShardedService<List<C>> {
     let builder = ShardedService::<List<C>>::builder().initial_groups(1).shards(2);
     let raft = builder.settings(settings.clone()).start().await.unwrap();
-    tokio::spawn(raft.clone().serve(|_| {}));
+    tokio::spawn(raft.clone().with_client_routes().serve(|_| {}));
     raft
 }
 
@@ -147,7 +147,7 @@ async fn a_route_of_a_sharded_service_applies_a_retry_once_although_the_shard_mo
         let directory = tempfile::tempdir().unwrap();
         let builder = ShardedService::<Counters>::builder().initial_groups(1).shards(2);
         let raft = builder.settings(settings(directory.path(), &[])).start().await.unwrap();
-        serve_counters(framework, raft.clone());
+        serve_counters(framework, raft.clone().with_client_routes());
         let send = |request: &str, headers: &[&str], body: &str| {
             exchange(connect(&raft.settings().address), request, headers, body)
         };

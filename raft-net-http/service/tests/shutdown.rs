@@ -61,7 +61,7 @@ async fn idle_connections_do_not_delay_a_shutdown() {
         let (framework, data, flags): (usize, String, Vec<(&str, &str)>) =
             serde_json::from_str(&task).unwrap();
         let builder = Service::builder(Counters::default()).settings(settings(Path::new(&data), &flags));
-        let raft = builder.start().await.unwrap();
+        let raft = builder.start().await.unwrap().with_client_routes();
         return assert_eq!(FRAMEWORKS[framework].serve(raft).await, ExitCode::SUCCESS);
     }
     for server in SERVERS {

@@ -124,7 +124,7 @@ async fn start<S: Store>(mut settings: Settings) -> Result<StoreService<S>, Box<
 
 async fn serve(settings: Settings) -> Result<StoreService<Shop>, Box<dyn Error>> {
     let raft = start::<Shop>(settings).await?.with_queries();
-    tokio::spawn(raft.clone().serve(|_| {}));
+    tokio::spawn(raft.clone().with_client_routes().serve(|_| {}));
     Ok(raft)
 }
 

@@ -88,19 +88,26 @@ async fn serve(form: &str, address: &str) -> ExitCode {
     let mut settings = settings("data".as_ref(), &flags);
     settings.raft.notify_systemd = form != "silent";
     match form {
-        "stored" => store::builder::<Orders>().settings(settings).start().await.unwrap().serve(|_| {}).await,
+        "stored" => {
+            let raft = store::builder::<Orders>().settings(settings).start().await.unwrap();
+            raft.with_client_routes().serve(|_| {}).await
+        }
         "sharded" => {
             let builder = ShardedService::<Orders>::builder().initial_groups(1).shards(2);
-            builder.settings(settings).start().await.unwrap().serve(|_| {}).await
+            builder.settings(settings).start().await.unwrap().with_client_routes().serve(|_| {}).await
         }
         "mounted" => {
             let raft = Service::builder(Orders).settings(settings).start().await.unwrap();
+            let raft = raft.with_client_routes();
             let routes = raft.routes();
             let server = HttpServer::new(move || App::new().configure(routes.clone()));
             let server = server.workers(1).bind(address).unwrap();
             raft.serve_mounted(|stop| server.shutdown_signal(stop).run()).await
         }
-        _ => Service::builder(Orders).settings(settings).start().await.unwrap().serve(|_| {}).await,
+        _ => {
+            let raft = Service::builder(Orders).settings(settings).start().await.unwrap();
+            raft.with_client_routes().serve(|_| {}).await
+        }
     }
 }
 
@@ -118,13 +125,26 @@ impl Unit {
         let manager = UnixDatagram::bind(directory.path().join("notify")).unwrap();
         manager.set_nonblocking(true).unwrap();
         let unit = Unit { form, address, directory, manager };
-        let (process, json) = (unit.start(), ["content-type: application/json"]);
-        let write = || exchange(connect(&unit.address), "POST /raft/v1/write", &json, r#""tea""#);
+        unit.write_and_stop();
+        let messages = unit.messages();
+        (unit, messages)
+    }
+
+    fn write_and_stop(&self) {
+        let (process, json) = (self.start(), ["content-type: application/json"]);
+        let write = || exchange(connect(&self.address), "POST /raft/v1/write", &json, r#""tea""#);
         eventually(|| (write().status == 200).then_some(()));
         process.signal("TERM");
         assert!(process.wait_for_exit(TIMEOUT).success());
-        let messages = unit.messages();
-        (unit, messages)
+    }
+
+    /// Adds a command that only the log has. After a clean stop, the database would have it too.
+    fn outdate_database(&self) {
+        let [store, earlier] = ["data/store", "earlier"].map(|name| self.directory.path().join(name));
+        assert!(Command::new("cp").arg("-a").args([&store, &earlier]).status().unwrap().success());
+        self.write_and_stop();
+        fs::remove_dir_all(&store).and_then(|()| fs::rename(&earlier, &store)).unwrap();
+        self.messages();
     }
 
     fn start(&self) -> Process {
@@ -155,10 +175,11 @@ async fn a_node_extends_its_timeout_until_it_has_replayed_its_log() {
     }
     for form in ["plain", "stored", "sharded", "mounted"] {
         let (unit, _) = Unit::with_command(form);
+        if form == "stored" {
+            unit.outdate_database();
+        }
         let slow = unit.directory.path().join("slow");
         fs::write(&slow, "").unwrap();
-        // After a clean stop, the database would have the command.
-        let _ = fs::remove_dir_all(unit.directory.path().join("data/store"));
         let _process = unit.start();
         for _ in 0..2 {
             assert_eq!(eventually(|| unit.next_message()), EXTEND, "{form}");

@@ -20,7 +20,7 @@ fn routes(app: &mut web::ServiceConfig) {
 async fn a_counter_survives_the_loss_of_its_leader() {
     let mut cluster = Cluster::start(async |settings| {
         let raft = Service::builder(Counters::default()).settings(settings).start().await?;
-        tokio::spawn(raft.clone().serve(routes));
+        tokio::spawn(raft.clone().with_client_routes().serve(routes));
         Ok(raft)
     });
     let client: Client<Counters> = connect(cluster.addresses(), ClientConfig::default()).await.unwrap();
@@ -42,7 +42,7 @@ async fn all_nodes_keep_their_data_and_their_routes_across_a_kill() {
         let id = settings.node_id.0;
         let builder = Service::builder(Counters::default()).settings(patient(settings));
         let raft = if id == 3 { builder.runtime(TokioRuntime::current()) } else { builder }.start().await?;
-        tokio::spawn(FRAMEWORKS[id as usize % 2].serve(raft.clone()));
+        tokio::spawn(FRAMEWORKS[id as usize % 2].serve(raft.clone().with_client_routes()));
         // This needs a quorum, so the nodes must start at the same time.
         if raft.settings().data.extension().is_none() {
             raft.read(|_| ()).await?;
@@ -99,7 +99,7 @@ async fn a_sharded_cluster_survives_kills_and_restarts() {
     let mut cluster = Cluster::start(async |settings| {
         let builder = ShardedService::<Counters>::builder().initial_groups(1).shards(2);
         let raft = builder.settings(patient(settings)).start().await?;
-        tokio::spawn(raft.clone().serve(routes));
+        tokio::spawn(raft.clone().with_client_routes().serve(routes));
         Ok(raft)
     });
     let client: ShardClient<Counters> =

@@ -159,7 +159,7 @@ fn start(receiver: Arc<Receiver>, address: SocketAddr) -> Cluster<ShardedService
             let idle = idle.clone();
             async move { Ok(send(address, &idle, event).await?) }
         });
-        tokio::spawn(raft.clone().serve(|_| {}));
+        tokio::spawn(raft.clone().with_client_routes().serve(|_| {}));
         Ok(raft)
     })
 }

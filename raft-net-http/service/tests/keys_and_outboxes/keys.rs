@@ -126,7 +126,8 @@ fn at_a_limit_new_keys_are_refused_and_all_else_works() {
 
 #[test]
 fn a_shard_at_its_limit_leaves_room_in_the_others() {
-    let site = Site::start(Form::Shards, |it| it.raft.idempotency_keys_max = Some(20));
+    // Two keys are the reserve for other users.
+    let site = Site::start(Form::Shards, |it| it.raft.idempotency_keys_max = Some(22));
     let is_applied = |account: &str, key: u32| {
         let command = Command::Erase { account: account.to_owned(), total: 1 };
         site.post(1, "/pay/anna", &[&format!("idempotency-key: {key}")], &command).status == 200

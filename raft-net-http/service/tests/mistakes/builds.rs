@@ -9,8 +9,8 @@ use raft_service::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{await_notice, post, serving};
-use crate::support::settings;
+use super::{await_notice, initial_states::await_compaction, post, serving};
+use crate::support::{connect, eventually, exchange, settings};
 
 /// The command `true` adds an order if there is room, and `false` makes room. Both return the orders so far.
 #[derive(Serialize, Deserialize)]
@@ -69,7 +69,7 @@ async fn start<const CAPACITY: usize, const RETRIES: bool>(
 async fn replay<const FIRST: bool, const SECOND: bool>(retry: &str, orders: u64) {
     let data = tempfile::tempdir().unwrap();
     serving(
-        start::<1, FIRST>(data.path()).await.unwrap(),
+        start::<1, FIRST>(data.path()).await.unwrap().with_client_routes(),
         |_| {},
         |address| {
             let write = |(key, body)| {
@@ -97,7 +97,8 @@ async fn adding_or_removing_is_retryable_changes_no_earlier_write() {
 async fn another_initial_state_is_refused_while_a_replica_can_need_it() {
     let data = tempfile::tempdir().unwrap();
     let raft = start::<2, false>(data.path()).await.unwrap();
-    raft.write(true).await.unwrap();
+    // A command would cause a snapshot, which keeps the initial state.
+    raft.read(|_| ()).await.unwrap();
     raft.node().shutdown().await;
     let refusal = start::<1, false>(data.path()).await.unwrap_err();
     assert!(refusal.contains("`charges.feed.capacity`"), "{refusal}");
@@ -106,14 +107,15 @@ async fn another_initial_state_is_refused_while_a_replica_can_need_it() {
             .settings(settings(data.path(), &[]))
             .start()
     };
-    serving(with_orders().await.unwrap(), |_| {}, |address| await_notice(address, "`orders`")).await;
-    // The same change is refused if the file is from another build.
+    assert!(with_orders().await.unwrap_err().to_string().contains("`orders`"));
+    // Release 0.1.6 has named its build in the file.
     let fixture = b"\x01BUILD-ID\x82\xa6orders\0\xa7charges\x82\xa4feed\x83\xa8capacity\x02\xa7dropped\0\
                     \xa6events\xdd\0\0\0\0\xa9delivered\0";
     fs::write(data.path().join(".initial-state"), fixture).unwrap();
     assert!(with_orders().await.unwrap_err().to_string().contains("`orders`"));
 
     let raft = start::<2, false>(data.path()).await.unwrap();
+    raft.write(true).await.unwrap();
     raft.node().purge_log().await.unwrap();
     raft.node().shutdown().await;
     let raft = start::<1, false>(data.path()).await.unwrap();
@@ -122,16 +124,25 @@ async fn another_initial_state_is_refused_while_a_replica_can_need_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_initial_state_of_the_shards_is_refused() {
+async fn another_initial_state_of_the_shards_is_reported() {
     let data = tempfile::tempdir().unwrap();
     let settings = settings(data.path(), &[]);
     let builder = ShardedService::<Shop<2>>::builder().shards(2).initial_groups(1);
     let raft = builder.settings(settings.clone()).start().await.unwrap();
+    // A write that reaches the log before its shard exists causes a snapshot without that shard.
+    raft.query(()).await.unwrap();
     raft.write(true).await.unwrap();
+    for (_, group) in raft.groups().nodes() {
+        await_compaction(&*group).await;
+    }
     raft.groups().shutdown().await;
     drop(raft);
-    let refusal = ShardedService::<Shop<1>>::builder().settings(settings).start().await.unwrap_err();
-    assert!(refusal.to_string().contains("`charges.feed.capacity`"), "{refusal}");
+    let raft = ShardedService::<Shop<1>>::builder().settings(settings).start().await.unwrap();
+    tokio::spawn(raft.clone().serve(|_| {}));
+    assert_eq!(raft.write(true).await.unwrap(), Some(2), "the snapshot has kept the capacity");
+    let health = || exchange(connect(&raft.settings().address), "GET /raft/v1/groups", &[], "").body;
+    eventually(|| health().contains("`charges.feed.capacity`").then_some(()));
+    raft.groups().shutdown().await;
 }
 
 /// With the capacity 0, the outbox has another name.

@@ -22,7 +22,7 @@ async fn a_drill_restores_its_backup_or_is_refused() {
     assert!(try_settings(&real.data, &flags).unwrap_err().contains("already has data"));
 
     let members = format!("1={},9={}", production.address, crate::ports::reserve());
-    let flags = [&flags[..], &[("node_id", "9"), ("members", &members)]].concat();
+    let flags = [&flags[..], &[("node_id", "9"), ("members", &members), ("join", "false")]].concat();
     let builder = || Service::builder(Counters::default());
     let drill = builder().settings(settings(&data, &flags)).start().await.unwrap();
     assert_eq!(drill.node().status().await.membership.voters().len(), 2, "it has not skipped the restore");

@@ -61,7 +61,7 @@ fn office<const FIRST: u8>(data: &Path, flags: &[(&str, &str)]) -> ServiceBuilde
     Service::builder(Office::default()).settings(settings(data, flags))
 }
 
-async fn await_compaction(node: &dyn AnyNode) {
+pub(super) async fn await_compaction(node: &dyn AnyNode) {
     let compacted = async {
         while node.status().await.first_index.0 < 2 {
             sleep(Duration::from_millis(10)).await;

@@ -41,13 +41,14 @@ async fn the_status_names_calls_without_their_effect() {
     let data = tempfile::tempdir().unwrap();
     let builder = || Service::builder(Counters::default()).settings(settings(data.path(), &[]));
     let raft = builder().default_setting("idempotency_key_lifetime", "24h").start().await.unwrap();
+    let raft = raft.with_client_routes();
     drop(forbid(raft.clone(), 1));
     (0..2).for_each(|_| raft.while_leading("interest", |_| std::future::pending()));
     let names = ["settings_are_ignored", "commands_are_unchecked", "task_is_repeated"];
     serving(raft, |_| {}, |address| names.iter().for_each(|name| await_notice(address, name))).await;
 
     let raft = builder().configure(|node| node.config(Config::default())).start().await.unwrap();
-    let raft = raft.with_public_routes("/");
+    let raft = raft.with_client_routes().with_public_routes("/");
     serving(raft, |_| {}, |address| names[..2].iter().for_each(|name| await_notice(address, name))).await;
 }
 

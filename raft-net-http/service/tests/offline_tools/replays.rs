@@ -43,6 +43,7 @@ fn outputs(lines: &str) -> Value {
 async fn finds_the_bug<S: 'static, M: Auction, P: Program>(
     good: fn() -> ServiceBuilder<S, M>,
     bad: fn() -> P,
+    begins_at_snapshot: bool,
 ) {
     let folder = Folder::new();
     let (mistake, data) = (record(&folder, good(), false).await, folder.path("data"));
@@ -64,7 +65,8 @@ async fn finds_the_bug<S: 'static, M: Auction, P: Program>(
         good().run(&["replay", &data, "--until", &index.to_string(), "--out", &folder.path("undo")])
     };
     assert_refused(until(mistake + 5), &[&format!("at most {}", mistake + 4)]);
-    assert_refused(until(0), &["at least 2"]);
+    let earliest = if begins_at_snapshot { values(&lines)[0]["index"].as_u64().unwrap() } else { 2 };
+    assert_refused(until(0), &[&format!("at least {earliest};")]);
     until(mistake).unwrap();
     assert!(files(Path::new(&data)) == before);
     let raft = folder.restore(good(), "undo").await;
@@ -78,8 +80,8 @@ async fn finds_the_bug<S: 'static, M: Auction, P: Program>(
 
 #[tokio::test]
 async fn a_replay_names_the_first_failing_command_and_undoes_a_mistake() {
-    finds_the_bug(house::<u64>, house::<Buggy>).await;
-    finds_the_bug(store::builder::<Disk>, store::builder::<Disk<true>>).await;
+    finds_the_bug(house::<u64>, house::<Buggy>, true).await;
+    finds_the_bug(store::builder::<Disk>, store::builder::<Disk<true>>, false).await;
 }
 
 async fn begins_at_the_oldest_state<S: 'static, M: Auction>(good: fn() -> ServiceBuilder<S, M>, left: usize) {
@@ -114,15 +116,16 @@ async fn a_replay_skips_what_the_cluster_has_skipped() {
     assert_refused(store::builder::<Disk>().run(&["replay", &folder.path("data")]), &["not a store"]);
 }
 
-/// Its output shows the version in force.
+/// Its output shows the version in force, but not what `STEP` does to the second field.
 #[derive(serde::Serialize, serde::Deserialize)]
-struct Versioned(u32);
+struct Versioned<const STEP: u8>(u32, u8);
 
-impl raft_service::StateMachine for Versioned {
+impl<const STEP: u8> raft_service::StateMachine for Versioned<STEP> {
     type Command = std::collections::HashMap<u8, u8>;
     type Output = u32;
 
     fn apply(&mut self, at: raft_service::Position, _: Self::Command) -> u32 {
+        self.1 += STEP;
         at.version
     }
 
@@ -131,14 +134,25 @@ impl raft_service::StateMachine for Versioned {
     }
 }
 
+/// It can read the snapshots of [`Versioned`].
+#[derive(serde::Serialize, serde::Deserialize)]
+struct OtherCommands(u32, u8);
+
+impl raft_service::StateMachine for OtherCommands {
+    type Command = bool;
+    type Output = ();
+
+    fn apply(&mut self, _: raft_service::Position, _: bool) {}
+}
+
 #[tokio::test]
 async fn a_replay_can_use_the_new_version_and_sorts_maps() {
     let folder = Folder::new();
-    let raft = folder.start(Service::builder(Versioned(1)), "data", &[]).await;
+    let raft = folder.start(Service::builder(Versioned::<1>(1, 0)), "data", &[]).await;
     raft.write((0..10).map(|key| (key, 0)).collect()).await.unwrap();
     raft.node().shutdown().await;
     let replay = |flags: &[&str]| {
-        Service::builder(Versioned(2)).run(&[&["replay", &folder.path("data")], flags].concat())
+        Service::builder(Versioned::<1>(2, 0)).run(&[&["replay", &folder.path("data")], flags].concat())
     };
     let line = &values(&replay(&["--new-version"]).unwrap())[0];
     assert_eq!(
@@ -147,9 +161,11 @@ async fn a_replay_can_use_the_new_version_and_sorts_maps() {
     );
     let old = replay(&[]).unwrap();
     assert_eq!(outputs(&old), json!([1]));
-    let other = Service::builder(Versioned(3)).run(&["replay", &folder.path("data")]).unwrap();
+    let other = Service::builder(Versioned::<2>(2, 0)).run(&["replay", &folder.path("data")]).unwrap();
     assert!(outputs(&other) == json!([1]) && other != old, "the digest shows another state");
-    assert_refused(house::<u64>().run(&["replay", &folder.path("data")]), &["can't decode it"]);
+    let data = ["replay", &folder.path("data")];
+    assert_refused(house::<u64>().run(&data), &["can't read the snapshot"]);
+    assert_refused(Service::builder(OtherCommands(1, 0)).run(&data), &["can't decode it"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

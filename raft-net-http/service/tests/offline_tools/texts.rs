@@ -55,14 +55,16 @@ fn variants(text: &str) -> Vec<Vec<u8>> {
 
 #[test]
 fn an_import_reads_a_file_however_it_was_saved() {
+    // Without floats, format 3 differs only in its number.
+    let [memory, stored] = [MEMORY_2, STORE_2].map(|it| it.replacen(r#""format":2"#, r#""format":3"#, 1));
     [variants(MEMORY), variants(MEMORY_2)]
         .concat()
         .iter()
-        .for_each(|text| assert_eq!(again(house::<Price>, text).unwrap(), MEMORY_2));
+        .for_each(|text| assert_eq!(again(house::<Price>, text).unwrap(), memory));
     [variants(STORE), variants(STORE_2)]
         .concat()
         .iter()
-        .for_each(|text| assert_eq!(again(store::builder::<Disk>, text).unwrap(), STORE_2));
+        .for_each(|text| assert_eq!(again(store::builder::<Disk>, text).unwrap(), stored));
 }
 
 #[test]

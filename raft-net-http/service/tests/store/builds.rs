@@ -141,20 +141,19 @@ async fn an_empty_database_of_an_earlier_attempt_misleads_neither_form() {
 
 #[tokio::test]
 async fn the_data_of_a_store_is_refused_in_memory_even_without_its_database() {
-    let data = tempfile::tempdir().unwrap();
+    let [data, aside] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     // Release 0.1.3 has no file `HAS-STORE`.
     for (apples, lost) in [(1, "HAS-STORE"), (2, "store")] {
         let raft = alone::<Shop>(data.path()).await.unwrap();
         assert_eq!(raft.write(add("apple")).await.unwrap(), apples);
         raft.node().shutdown().await;
-        fs::remove_file(data.path().join(lost))
-            .or_else(|_| fs::remove_dir_all(data.path().join(lost)))
-            .unwrap();
+        fs::rename(data.path().join(lost), aside.path().join(lost)).unwrap();
         let before = files(data.path());
         let error = in_memory(data.path()).await.unwrap_err().to_string();
         assert!(error.contains("is that of a store"), "{error}");
         assert!(files(data.path()) == before);
     }
+    fs::rename(aside.path().join("store"), data.path().join("store")).unwrap();
     assert_eq!(alone::<Shop>(data.path()).await.unwrap().write(add("apple")).await.unwrap(), 3);
 }
 

@@ -193,12 +193,17 @@ async fn a_leader_that_meets_damage_turns_clients_away_and_heals_while_it_runs()
 }
 
 #[tokio::test]
-async fn damage_fails_no_command_and_a_restart_rebuilds_the_database_from_a_whole_log() {
-    let data = tempfile::tempdir().unwrap();
+async fn damage_fails_no_command_and_an_intact_copy_continues_from_the_log() {
+    let [data, saved] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (store, intact) = (data.path().join("store"), saved.path().join("store"));
     let mut settings = crate::support::settings(data.path(), &[("address", "127.0.0.1:7001")]);
     settings.raft.scrub_bytes_per_second = 0;
-    let raft = super::start::<Shop>(settings).await.unwrap();
+    let raft = super::start::<Shop>(settings.clone()).await.unwrap();
     raft.write(add(&name(50))).await.unwrap();
+    compact(&raft).await;
+    raft.node().shutdown().await;
+    copy(&store, &intact);
+    let raft = super::start::<Shop>(settings).await.unwrap();
     fill(&raft, 10_000).await;
     // A digest flushes the database, but keeps the log.
     raft.node().digest(ClusterTime(0)).await.unwrap();
@@ -212,8 +217,26 @@ async fn damage_fails_no_command_and_a_restart_rebuilds_the_database_from_a_whol
     assert!(is_unavailable(&raft.write(add("apple")).await.unwrap_err()));
     raft.node().shutdown().await;
     assert!(matches!(verdict(data.path()), Verdict::Damaged { .. }));
+    let refusal = alone::<Shop>(data.path()).await.unwrap_err().to_string();
+    assert!(refusal.contains("put an intact copy back"), "{refusal}");
+    copy(&intact, &store);
     let raft = alone::<Shop>(data.path()).await.unwrap();
     assert_eq!(raft.write(add(&name(50))).await.unwrap(), 3, "the failed write is in the log");
+    raft.node().shutdown().await;
+}
+
+/// A log is whole until its first command, or if release 0.1.6 has written it.
+#[tokio::test]
+async fn a_restart_rebuilds_the_database_from_a_whole_log() {
+    let data = tempfile::tempdir().unwrap();
+    let raft = alone::<Shop>(data.path()).await.unwrap();
+    raft.read(|_| ()).await.unwrap();
+    raft.node().shutdown().await;
+    fs::write(data.path().join(DATABASE), [7; 9000]).unwrap();
+    // The last run has met the damage.
+    fs::write(data.path().join("store/DAMAGED"), "").unwrap();
+    let raft = alone::<Shop>(data.path()).await.unwrap();
+    assert_eq!(raft.write(add("apple")).await.unwrap(), 1);
     assert!(!data.path().join("store/state.redb.damaged-1").exists());
     assert!(!data.path().join("store/DAMAGED").exists());
     raft.node().shutdown().await;
@@ -261,17 +284,28 @@ async fn self_repair_replaces_a_damaged_snapshot_of_a_store() {
     fill(cluster.node(leader), 300).await;
     let node = cluster.node(follower).node().clone();
     sharded::until(async || node.membership().await.incarnation(node.id()) != 0).await;
-    // The first round damages the header. The second one damages the state from the leader, and the database.
-    for offset in [40, 20_000] {
+    // The first round damages the header. The others damage the database, so that the leader sends its state,
+    // and the last one damages that state too.
+    for offset in [Some(40), None, Some(20_000)] {
         let data = cluster.node(follower).settings().data.clone();
-        if offset == 40 {
+        if offset == Some(40) {
             compact(cluster.node(follower)).await;
+            compact(cluster.node(leader)).await;
+        } else if offset.is_some() {
+            // A node does not receive a snapshot again while it has a file with that id.
+            cluster.node(leader).write(add("apple")).await.unwrap();
             compact(cluster.node(leader)).await;
         }
         cluster.kill(follower);
         let files = fs::read_dir(data.join("snapshots")).unwrap().map(|it| it.unwrap().path());
-        files.filter(|it| it.extension().is_some_and(|it| it == "snap")).for_each(|it| flip(&it, offset, 0));
-        if offset != 40 {
+        let files = files.filter(|it| it.extension().is_some_and(|it| it == "snap"));
+        if let Some(offset) = offset {
+            // A snapshot without the state has only a header.
+            let files = Vec::from_iter(files.filter(|it| it.metadata().unwrap().len() > offset as u64));
+            assert!(!files.is_empty());
+            files.iter().for_each(|it| flip(it, offset, 0));
+        }
+        if offset != Some(40) {
             fs::write(data.join(DATABASE), [7; 9000]).unwrap();
         }
         cluster.restart(follower);

@@ -85,7 +85,8 @@ async fn self_repair_creates_no_database_in_a_mount_point_but_replaces_a_deleted
     // The usual temporary directory can be a tmpfs without extended attributes.
     let [data, volume] = [(); 2].map(|()| tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap());
     let raft = alone::<Shop>(data.path()).await.unwrap();
-    raft.write(add("apple")).await.unwrap();
+    // After a command, the log is compacted, and only another node could fill a new database.
+    raft.read(|_| ()).await.unwrap();
     raft.node().shutdown().await;
     let (store, moved) = (data.path().join("store"), volume.path().join("store"));
     let assert_waits = async || {

@@ -140,15 +140,20 @@ async fn delete_installed_snapshot(has_old_log: bool) {
     }
     cluster.restart(follower);
     until(cluster.node(follower), |tables| count(tables, "apple") == 2).await;
-    let is_compacted = async {
-        while cluster.node(follower).node().status().await.first_index.0 <= 1 {
-            tokio::time::sleep(TIMEOUT / 1000).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, is_compacted).await.unwrap();
-
     let own = cluster.node(follower).settings().clone();
     let data = own.data.clone();
+    let snapshots = || {
+        let files = fs::read_dir(data.join("snapshots")).unwrap().map(|it| it.unwrap().path());
+        Vec::from_iter(files.filter(|it| it.extension().is_some_and(|it| it == "snap")))
+    };
+    // The installed snapshot replaces the log and the node's first snapshot.
+    crate::sharded::until(async || {
+        let status = cluster.node(follower).node().status().await;
+        status.snapshot.is_some_and(|it| !it.without_state && it.last.index < status.first_index)
+            && snapshots().len() == 1
+    })
+    .await;
+
     cluster.kill(follower);
     if has_old_log {
         fs::remove_dir_all(data.join("raft"))
@@ -159,10 +164,7 @@ async fn delete_installed_snapshot(has_old_log: bool) {
         assert_eq!(cannot_start(start::<Shop>(own).await.unwrap_err()), ExitCode::from(75));
         fs::rename(volume, snapshots).unwrap();
     }
-    let files = fs::read_dir(data.join("snapshots")).unwrap().map(|it| it.unwrap().path());
-    let snapshots = Vec::from_iter(files.filter(|it| it.extension().is_some_and(|it| it == "snap")));
-    assert_eq!(snapshots.len(), 1);
-    fs::remove_file(&snapshots[0]).unwrap();
+    fs::remove_file(&snapshots()[0]).unwrap();
     cluster.restart(follower);
     assert!(cluster.node(follower).settings().data.join("store/state.redb.damaged-1").exists());
     until(cluster.node(follower), |tables| count(tables, "apple") == 2).await;

@@ -62,7 +62,7 @@ async fn a_rolling_upgrade_adds_a_table_a_field_and_a_command() {
             return Ok((Some(serve(settings).await?), None));
         }
         let raft = start::<Version2>(settings).await?;
-        tokio::spawn(raft.clone().serve(|_| {}));
+        tokio::spawn(raft.clone().with_client_routes().serve(|_| {}));
         Ok((None, Some(raft)))
     });
     let upgrade = |cluster: &mut Cluster<_>, id| {
