@@ -151,7 +151,9 @@ impl Protocol {
             }
             // A node that has yielded to this backup and joins denies every pre-vote. That is no objection,
             // unless it has seen a later term.
-            Message::RequestVoteReply(reply) if reply.pre_vote && sender.genesis == 0 && self.is_new() => {
+            Message::RequestVoteReply(reply)
+                if reply.pre_vote && sender.genesis == 0 && self.is_new() && self.log.last() > FIRST =>
+            {
                 return reply.term > self.log.last().term;
             }
             Message::IdentityMismatch(reason) => self.is_empty() && self.is_evidence(from, sender, reason),
