@@ -43,6 +43,10 @@ async fn serve(settings: &Settings) -> Result<ExitCode, Box<dyn Error>> {
     let (bytes_max, revisions) = (settings.quota_backend_bytes, settings.auto_compaction_retention);
     let keys = web::Data::new(Keys::new(api.clone(), bytes_max, revisions));
     api::compact_automatically(&keys);
+    let (for_metrics, for_roles) = (keys.clone(), api.clone());
+    let service = service.with_open_routes(move |app| {
+        app.configure(api::key_metrics(for_metrics.clone())).configure(api::open_routes(for_roles.clone()));
+    });
     // The handlers check the quota and the roles, so the framework's client API must not bypass them.
     let service = service.with_client_api(move |app| {
         app.configure(api::key_routes(keys.clone())).configure(api::routes(api.clone()));

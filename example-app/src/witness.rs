@@ -27,7 +27,8 @@ pub(crate) async fn serve(settings: &Settings) -> Result<ExitCode, Box<dyn Error
     admin.report_startup_repairs(repair);
     let api = Api::for_node(&node, &admin, settings, |_| Summary::default());
     Ok(run(&node, &endpoint, settings, move |app| {
-        app.configure(admin.routes()).configure(api::witness_routes).configure(api::routes(api.clone()));
+        app.configure(admin.routes()).configure(api::witness_routes);
+        app.configure(api::open_routes(api.clone())).configure(api::routes(api.clone()));
     })
     .await)
 }

@@ -250,8 +250,11 @@ pub enum SessionError {
     #[error("too many sessions are in use; try again later, or raise `sessions_max`")]
     TooManySessions,
     /// The write was rejected: its idempotency key belongs to another request.
-    /// What to do: Use a new key for each new request, and repeat a request unchanged.
-    #[error("the idempotency key belongs to another request; use a new key for each new request")]
+    /// What to do: If this is a retry, check the outcome of the first attempt. Otherwise, use a new key.
+    #[error(
+        "the idempotency key belongs to an earlier request that differs from this one, and that may have \
+             been applied; if this is a retry, check that outcome first; only a new request needs a new key"
+    )]
     KeyReused,
     /// The write was rejected: the cluster or the shard has `idempotency_keys_max` keys, and this one is new.
     /// What to do: Retry when keys have expired, or raise the limit.

@@ -392,22 +392,25 @@ impl Settings {
     pub fn admin_guard(&self) -> RequestGuard {
         if self.insecure { self.guard() } else { RequestGuard::local() }
     }
+
+    /// Returns the addresses, and who may use them.
+    fn addresses_to_listen_on(&self) -> Listen {
+        let mut listen = Listen::on(&self.address).with_guard(self.guard());
+        listen.is_trial = self.is_trial();
+        listen = self.tls.iter().cloned().fold(listen, Listen::with_tls);
+        listen = self.peer_address.iter().fold(listen, Listen::with_peer_address);
+        if self.insecure { listen.insecure() } else { listen }
+    }
 }
 
 impl From<&Settings> for Listen {
     fn from(settings: &Settings) -> Listen {
-        let mut listen = Listen::on(&settings.address)
+        let mut listen = settings
+            .addresses_to_listen_on()
             .with_data_directory(&settings.data)
             .with_workers(settings.http_workers)
             .with_body_bytes_max(settings.body_bytes_max)
-            .with_config(&settings.raft)
-            .with_guard(settings.guard());
-        if let Some(tls) = &settings.tls {
-            listen = listen.with_tls(tls.clone());
-        }
-        if settings.insecure {
-            listen = listen.insecure();
-        }
+            .with_config(&settings.raft);
         listen.next_start = Some(Arc::new(next_start::Started::with(settings)));
         listen.restores = settings.restore.is_some() && !settings.join && !settings.raft.drill;
         listen.http = Some(settings.http_settings());
@@ -430,10 +433,7 @@ impl From<&Settings> for Listen {
             is_witness: settings.witness,
             election_timeout_max: settings.raft.election_timeout_max,
         });
-        match &settings.peer_address {
-            Some(address) => listen.with_peer_address(address),
-            None => listen,
-        }
+        listen
     }
 }
 

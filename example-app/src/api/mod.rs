@@ -50,7 +50,7 @@ use crate::store::Summary;
 pub use self::{
     alarms::alarms,
     keys::Keys,
-    routes::{key_routes, routes, witness_routes},
+    routes::{key_metrics, key_routes, open_routes, routes, witness_routes},
     space::compact_automatically,
 };
 

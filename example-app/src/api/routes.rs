@@ -39,8 +39,12 @@ pub fn key_routes(keys: web::Data<Keys>) -> impl FnOnce(&mut web::ServiceConfig)
             ]);
         }
         config.app_data(keys.clone()).service(post("/raft", "session", session::open));
-        config.app_data(AppMetrics::new(move || status::metrics(keys.clone())));
     }
+}
+
+/// Adds the metrics of the store. The admin routes find them only in the data of the whole application.
+pub fn key_metrics(keys: web::Data<Keys>) -> impl FnOnce(&mut web::ServiceConfig) {
+    move |config| _ = config.app_data(AppMetrics::new(move || status::metrics(keys.clone())))
 }
 
 /// A witness has no keys. It rejects all requests for keys with status 503, so that clients ask another node.
@@ -57,12 +61,24 @@ pub fn witness_routes(config: &mut web::ServiceConfig) {
     config.service(web::resource("/raft/session").to(reject));
 }
 
-/// Adds the routes about a node and its cluster. Only operators may change the cluster.
+/// Adds the routes about a node and its cluster that need the role `client`.
 pub fn routes<S: BatchStateMachine>(api: web::Data<Api<S>>) -> impl FnOnce(&mut web::ServiceConfig) {
     move |config| {
         for prefix in PREFIXES {
             config.service(post(prefix, "cluster/member/list", members::list::<S>));
             config.service(post(prefix, "maintenance/status", status::status::<S>));
+        }
+        config
+            .app_data(api)
+            .service(resource("/version").get(status::version).head(status::version))
+            .default_service(web::to(|| async { ApiError::not_found().error_response() }));
+    }
+}
+
+/// Adds the routes that need another role. Only operators may change the cluster.
+pub fn open_routes<S: BatchStateMachine>(api: web::Data<Api<S>>) -> impl FnOnce(&mut web::ServiceConfig) {
+    move |config| {
+        for prefix in PREFIXES {
             for route in [
                 post(prefix, "cluster/member/add", members::add::<S>),
                 post(prefix, "cluster/member/promote", members::promote::<S>),
@@ -75,9 +91,7 @@ pub fn routes<S: BatchStateMachine>(api: web::Data<Api<S>>) -> impl FnOnce(&mut 
         }
         config
             .app_data(api)
-            .service(resource("/version").get(status::version).head(status::version))
-            .service(for_viewers(resource("/health").get(status::health::<S>).head(status::health::<S>)))
-            .default_service(web::to(|| async { ApiError::not_found().error_response() }));
+            .service(for_viewers(resource("/health").get(status::health::<S>).head(status::health::<S>)));
     }
 }
 

@@ -111,6 +111,7 @@ async fn registered_paths(runtime: &SharedRuntime) -> BTreeSet<String> {
             .configure(Admin::new(&node, &endpoint).routes())
             .configure(ShardApi::new(&sharded, &endpoint).routes())
             .configure(api::key_routes(web::Data::new(api::Keys::new(api.clone(), u64::MAX, 0))))
+            .configure(api::open_routes(api.clone()))
             .configure(api::routes(api));
     })
     .await;

@@ -73,7 +73,7 @@ pub enum ErrorKind {
     /// What to do: Correct the name or the id.
     NotFound,
     /// The idempotency key belongs to another request.
-    /// What to do: Use a new key for each new request, and repeat a request unchanged.
+    /// What to do: If this is a retry, check the outcome of the first attempt. Otherwise, use a new key.
     KeyReused,
 }
 

@@ -14,20 +14,18 @@ use axum::{
     Extension, Router,
     body::Body,
     extract::{DefaultBodyLimit, MatchedPath, Request},
-    http::StatusCode,
     middleware::{Next, from_fn},
-    response::Response,
 };
 use futures_util::FutureExt;
 use raft_actor::{BatchStateMachine, Sharded};
-use raft_net_http::internal::{BodyBytesMax, FindPattern};
+use raft_net_http::internal::{BodyBytesMax, FindPattern, Reached};
 use tokio::runtime::Handle;
 use tower_service::Service as _;
 
 use crate::{server_parts::Routes, service::Service, sharded::ShardedService};
 
-/// Bounds the search for the prefix of a nested service.
-const SEGMENTS_MAX: usize = 8;
+/// Bounds the search for the prefix of a nested service. No wildcard opens a deeper path there.
+const SEGMENTS_MAX: usize = 32;
 
 impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// Does the same as [`Service::serve`] with an axum router, on the same port and with the same
@@ -65,26 +63,46 @@ fn fallback(router: Router, body_bytes_max: usize) -> Routes {
     })
 }
 
-/// Finds a pattern with a copy of the router whose outermost layer responds at once. So no handler and no
-/// middleware runs.
+/// What the copy of a router has found.
+#[derive(Clone)]
+enum Probed {
+    /// A nested service has a pattern only at its prefix.
+    Route(Option<MatchedPath>),
+    NestedFallback,
+    Fallback,
+}
+
+/// Routes a request in a copy of the router whose outermost layer responds at once. A layer runs after the
+/// routing, so this is no guess, and no handler or middleware runs.
 fn patterns_of(router: &Router) -> FindPattern {
-    let respond = async |pattern: Option<MatchedPath>, _: Request, _: Next| (pattern.map(Extension), ());
-    let fallback = async || StatusCode::NOT_FOUND;
-    let router: Router = router.clone().layer(from_fn(respond)).fallback(fallback).with_state(());
+    let of_route =
+        async |pattern: Option<MatchedPath>, _: Request, _: Next| Extension(Probed::Route(pattern));
+    let of_fallback = async |_: Request, _: Next| Extension(Probed::NestedFallback);
+    let mut router =
+        router.clone().layer(from_fn(of_fallback)).fallback(async || Extension(Probed::Fallback));
+    if router.has_routes() {
+        router = router.route_layer(from_fn(of_route));
+    }
+    let router: Router = router.with_state(());
     Arc::new(move |request| {
-        let probe = |path: &str| {
+        let probe = |path: &str| -> Option<Probed> {
             let probe = Request::builder().method(request.method().as_str()).uri(path);
-            router.clone().call(probe.body(Body::empty()).ok()?).now_or_never()?.ok()
+            let response = router.clone().call(probe.body(Body::empty()).ok()?).now_or_never()?;
+            response.ok()?.extensions_mut().remove()
         };
-        let pattern =
-            |response: Response| Some(response.extensions().get::<MatchedPath>()?.as_str().to_owned());
-        let (path, response) = (request.path(), probe(request.path()));
-        if response.as_ref().is_some_and(|it| it.status() == StatusCode::NOT_FOUND) {
-            return Some(String::new());
-        }
-        // Of a nested service, only the prefix has a pattern.
-        let prefixes = path.match_indices('/').skip(1).take(SEGMENTS_MAX).map(|(end, _)| &path[..end]);
-        let prefix = || prefixes.filter_map(|it| pattern(probe(it)?)).last();
-        response.and_then(pattern).or_else(prefix)
+        let path: &str = request.path();
+        Some(match probe(path)? {
+            Probed::Route(Some(pattern)) => Reached::Route(pattern.as_str().to_owned()),
+            Probed::Route(None) if path.matches('/').count() <= SEGMENTS_MAX => {
+                // With its slash, the prefix has a pattern. Any other result is deeper, or no plain prefix.
+                let prefix = path.rmatch_indices('/').find_map(|(end, _)| match probe(&path[..=end])? {
+                    Probed::Route(pattern) => Some(pattern?.as_str().to_owned()),
+                    _ => None,
+                });
+                prefix.map_or(Reached::Nested, Reached::Service)
+            }
+            Probed::Route(None) | Probed::NestedFallback => Reached::Nested,
+            Probed::Fallback => Reached::Service(String::new()),
+        })
     })
 }

@@ -2,7 +2,7 @@
 
 use std::{
     future::{Ready, ready},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
 };
 
 use actix_web::{FromRequest, HttpMessage, HttpRequest, dev::Payload};
@@ -10,7 +10,7 @@ use raft_actor::{BatchStateMachine, internal::KeyedRequest};
 use raft_actor_client::error::Done;
 use raft_net_http::{
     Endpoint,
-    internal::{BodyHash, KeyHeader, Refusal, content_hash, fingerprint},
+    internal::{BodyHash, KeyHeader, LoggedIn, Refusal, RequestKey, content_hash, fingerprint, for_user},
 };
 use serde::Serialize;
 
@@ -23,6 +23,8 @@ use crate::{error::Error, first_write::FirstWrites, malformed_header};
 /// If the header is missing or malformed, the request fails with status 400 before the handler runs. A key
 /// has 1 to 255 printable ASCII characters, with or without quotes around them. In an `Option` of actix-web,
 /// a malformed key is `None`, and the handler's `write` fails instead.
+///
+/// A handler with this extractor decides itself what the key protects, so its plain `write` ignores the key.
 #[derive(Clone, Debug)]
 pub struct IdempotencyKey {
     header: KeyHeader,
@@ -30,6 +32,8 @@ pub struct IdempotencyKey {
     route: u32,
     body: BodyHash,
     content: Option<u64>,
+    /// The id of the login, if one has run.
+    caller: Option<Arc<[u8]>>,
     /// The writes of the request, by user.
     writes: Arc<FirstWrites>,
 }
@@ -40,9 +44,12 @@ impl IdempotencyKey {
         route: [&str; 3],
         body: BodyHash,
         writes: Arc<FirstWrites>,
+        caller: Option<&LoggedIn>,
     ) -> Result<IdempotencyKey, Error> {
         let header = header.ok_or_else(KeyHeader::missing)?;
-        Ok(IdempotencyKey { header, route: fingerprint(&route)? as u32, body, content: None, writes })
+        RequestKey::current().inspect(|key| key.is_extracted.store(true, Ordering::Relaxed));
+        let (route, caller) = (fingerprint(&route)? as u32, caller.map(|it| it.id.clone()));
+        Ok(IdempotencyKey { header, route, body, content: None, caller, writes })
     }
 
     /// Returns the key, without quotes.
@@ -50,8 +57,9 @@ impl IdempotencyKey {
         self.header.as_str()
     }
 
-    /// Compares `content` instead of the command, if a retry does not have the same body. Use this if your
-    /// handler puts a date or a random id into the command, and clients can encode a retry differently.
+    /// Compares `content` if a retry does not have the same body. By default, that is the value of
+    /// [`StrictJson`](crate::StrictJson), or else the command. Use this if your handler reads its body in
+    /// another way, and puts a date or a random id into the command.
     ///
     /// # Errors
     ///
@@ -69,7 +77,8 @@ impl IdempotencyKey {
     ) -> Result<M::Output, Error> {
         // With its own encoding, a command need not be serializable.
         let hash = content_hash(&command).or_else(|_| content_hash(&M::encode_command(&command).ok()))?;
-        let content = self.content.map_or_else(|| fingerprint(&command), Ok)?;
+        let content = self.content.or(self.body.value().get().copied());
+        let content = content.map_or_else(|| fingerprint(&command), Ok)?;
         let request = self.request(user.as_ref(), content);
         let user = u64::from_be_bytes(request.user.unwrap_or_default());
         let write = self.writes.begin(user, hash, self.content.is_some(), endpoint)?;
@@ -85,7 +94,10 @@ impl IdempotencyKey {
     fn request(&self, user: &[u8], content: u64) -> KeyedRequest {
         // Without a body, the content of `for_content` comes from the headers.
         let body = self.body.get().filter(|_| !(self.content.is_some() && self.body.is_empty()));
-        let [high, low] = [body.unwrap_or((content >> 32) as u32), content as u32].map(|it| it ^ self.route);
+        let halves = [body.unwrap_or((content >> 32) as u32), content as u32].map(|it| it ^ self.route);
+        // Callers can share a scope, and so a key. Its id must stay, or a retry across an upgrade counts twice.
+        let caller = self.caller.as_deref().filter(|caller| *caller != user);
+        let [high, low] = halves.map(|half| caller.map_or(half, |caller| for_user(half, caller)));
         self.header.request(Some(user), u64::from(high) << 32 | u64::from(low))
     }
 }
@@ -99,6 +111,7 @@ impl FromRequest for IdempotencyKey {
         let body = BodyHash::watch(request, payload).unwrap_or_default();
         let writes = request.extensions_mut().get_or_insert_with(Arc::<FirstWrites>::default).clone();
         let header = KeyHeader::of(request).inspect_err(|error| malformed_header::note(request, error));
-        ready(header.map_err(Error::from).and_then(|header| IdempotencyKey::new(header, route, body, writes)))
+        let new = |header| IdempotencyKey::new(header, route, body, writes, request.extensions().get());
+        ready(header.map_err(Error::from).and_then(new))
     }
 }

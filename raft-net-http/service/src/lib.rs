@@ -24,6 +24,7 @@ mod old_data;
 #[cfg(feature = "openapi")]
 mod openapi;
 mod parts;
+mod plain_write;
 mod server;
 mod server_parts;
 mod service;

@@ -79,12 +79,11 @@ impl Login {
     /// includes `HEAD`.
     ///
     /// Spell `pattern` as in the route, with the prefix of its scope or nested router. So `/rooms/{id}` does
-    /// not open the route `/rooms/mine`. In actix-web, add such a literal route before every route with
-    /// the pattern, also those for other methods.
+    /// not open the route `/rooms/mine`. With actix-web, add the route in
+    /// [`with_open_routes`](crate::Service::with_open_routes).
     ///
-    /// For a file server, another nested service or axum's fallback, write a whole path or a wildcard below
-    /// its prefix, such as `/assets/{*file}`. A wildcard opens all that this service has there. No pattern
-    /// opens a default service of actix-web, but a file server can pass a request on to it.
+    /// A file server, another nested service or axum's fallback counts as one handler. A whole path opens
+    /// only itself there. A wildcard below its prefix, such as `/assets/{*file}`, opens all that it matches.
     ///
     /// # Panics
     ///
@@ -113,6 +112,11 @@ impl Login {
             }
         }
         self
+    }
+
+    /// Returns an anonymous pattern that needs a route of the application.
+    pub(crate) fn own_pattern(&self) -> Option<&str> {
+        self.anonymous.iter().find_map(Anonymous::own_pattern)
     }
 
     pub(crate) fn gate(&self, settings: &Settings, find_pattern: Option<FindPattern>) -> LoginGate {
@@ -185,7 +189,6 @@ impl fmt::Debug for RequestHeaders {
 ///
 /// A handler needs it only to learn who calls. The login also guards the handlers without it.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Caller<C>(pub C);
 
 impl<C> Deref for Caller<C> {

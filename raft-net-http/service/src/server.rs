@@ -10,10 +10,7 @@ use std::{
 use actix_web::{FromRequest, HttpRequest, dev::Payload, error::ErrorInternalServerError, web};
 use raft_actor::{BatchStateMachine, Queries, Sharded};
 use raft_actor_admin::Admin;
-use raft_net_http::{
-    ShardApi,
-    internal::{Embedded, confirm_route},
-};
+use raft_net_http::{ShardApi, internal::Embedded};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -29,8 +26,10 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// `/raft/v1/write` and `/raft/v1/query`. It replaces the role `client` there, so a caller needs no
     /// certificate, and no certificate passes by it. Handlers get its result as [`Caller`](crate::Caller).
     ///
-    /// Nodes and operators keep their certificates and roles, also on a route of yours from `for_everyone`,
-    /// `for_viewers` or `operator_route` in [`raft_net_http::guard`].
+    /// Nodes and operators keep their certificates and roles, also on your
+    /// [open routes](Service::with_open_routes). The node starts only with `certs`, or with both `tokens` and
+    /// `peer_address`, because a local proxy would expose their routes.
+    ///
     /// Callers get no sessions. Only [`Service::with_write_requests`] and [`Service::with_query_requests`]
     /// open the framework's routes for them.
     ///
@@ -39,6 +38,25 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     #[must_use = "only the returned handle has the login"]
     pub fn with_login(mut self, login: Login) -> Service<S, M> {
         ServerParts::restrict(&mut self.server).callers.login = Some(login);
+        self
+    }
+
+    /// Adds the actix-web routes that need less than the login or the role `client`: those that
+    /// [`Login::with_anonymous`] lists, and those from `for_everyone`, `for_viewers` and `operator_route` in
+    /// [`raft_net_http::guard`]. A request without the login or the role never reaches the routes of
+    /// [`Service::serve`]. So add no private route here.
+    ///
+    /// If both kinds match a path, the more specific pattern wins: a private `/rooms/mine` beside an open
+    /// `/rooms/{id}`. As always in actix-web, add such a route before the patterns that match it too.
+    ///
+    /// All routes see the `app_data` that you add here, but only private ones see that of `serve`. A scope
+    /// does not inherit the default service of `serve`. `routes` runs twice in each HTTP worker.
+    #[must_use = "only the returned handle serves these routes"]
+    pub fn with_open_routes(
+        mut self,
+        routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static,
+    ) -> Service<S, M> {
+        ServerParts::make_mut(&mut self.server).open = Some(with_handle(self.clone(), routes));
         self
     }
 
@@ -157,6 +175,16 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
     #[must_use = "only the returned handle has the login"]
     pub fn with_login(mut self, login: Login) -> ShardedService<S, M> {
         ServerParts::restrict(&mut self.server).callers.login = Some(login);
+        self
+    }
+
+    /// Does the same as [`Service::with_open_routes`].
+    #[must_use = "only the returned handle serves these routes"]
+    pub fn with_open_routes(
+        mut self,
+        routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static,
+    ) -> ShardedService<S, M> {
+        ServerParts::make_mut(&mut self.server).open = Some(with_handle(self.clone(), routes));
         self
     }
 
@@ -282,7 +310,6 @@ impl<S: 'static, M: Sharded> FromRequest for ShardedService<S, M> {
 }
 
 fn handle_of<H: Clone + 'static>(request: &HttpRequest) -> Result<H, actix_web::Error> {
-    confirm_route(request).map_err(Error::from)?;
     Embedded::hold_node_for(request);
     request.app_data::<H>().cloned().ok_or_else(|| {
         let wanted: &str = type_name::<H>();

@@ -31,12 +31,12 @@ use raft_net_http::{
     Endpoint, Settings,
     api::Failure,
     cannot_start,
-    internal::{CommandCheck, Embedded, FindPattern, OtherServer, PublicPaths, Uploads},
+    internal::{CommandCheck, Embedded, FindPattern, OtherServer, PublicPaths, Uploads, mount_apart},
     run,
-    run::Served,
+    run::{Listen, Served},
 };
 
-use crate::callers::Callers;
+use crate::{callers::Callers, login::Login};
 
 pub(crate) type Routes = Arc<dyn Fn(&mut web::ServiceConfig) + Send + Sync>;
 
@@ -49,6 +49,14 @@ pub(crate) struct Description {
 }
 
 type Mount = dyn Fn(&ServerParts, &mut web::ServiceConfig) + Send + Sync;
+
+/// What serves the routes of the application.
+#[derive(Clone, Copy)]
+enum Host {
+    Actix,
+    Axum,
+    Mounted,
+}
 
 #[derive(Clone)]
 pub(crate) enum Nodes {
@@ -102,6 +110,8 @@ pub(crate) struct ServerParts {
     pub(crate) api: Routes,
     /// The application's replacement for `api`.
     pub(crate) own_api: Option<Routes>,
+    /// The routes of the application that a request can reach without the login or the role `client`.
+    pub(crate) open: Option<Routes>,
     pub(crate) description: Option<Description>,
     pub(crate) callers: Callers,
     pub(crate) command_check: CommandCheck,
@@ -138,6 +148,7 @@ impl ServerParts {
             endpoint,
             api,
             own_api,
+            open: None,
             description,
             callers: Callers::default(),
             command_check,
@@ -183,22 +194,26 @@ impl ServerParts {
         routes: Routes,
         patterns: Option<FindPattern>,
     ) -> BoxFuture<'static, ExitCode> {
+        let host: Host = if patterns.is_some() { Host::Axum } else { Host::Actix };
         let all_routes = self.clone().with_framework(routes, patterns);
+        let listen = Listen::from(&self.settings).with_users(self.has_users());
         Box::pin(async move {
-            match self.conflict(false) {
+            match self.conflict(host) {
                 Some(conflict) => self.refuse(conflict).await,
-                None => run(&self.nodes, &self.endpoint, &self.settings, move |app| all_routes(app)).await,
+                None => run(&self.nodes, &self.endpoint, listen, move |app| all_routes(app)).await,
             }
         })
     }
 
+    fn has_users(&self) -> bool {
+        self.callers.login.is_some() || !self.public.is_empty()
+    }
+
     /// Serves the routes of the framework on the address of the node, and also runs `other`.
     pub(crate) fn serve_beside(self: Arc<Self>, other: OtherServer) -> BoxFuture<'static, ExitCode> {
-        let parts = self.clone();
-        let routes: Routes = match self.callers.login {
-            Some(_) => parts.with_framework(Arc::new(|_| {}), None),
-            None => Arc::new(move |app| parts.mount_framework(app)),
-        };
+        // No route of the application is here, so no prefix is public.
+        let parts = Arc::new(ServerParts { public: PublicPaths::default(), ..(*self).clone() });
+        let routes: Routes = parts.with_framework(Arc::new(|_| {}), None);
         self.serve_with(Some(routes), other)
     }
 
@@ -209,22 +224,33 @@ impl ServerParts {
         other: OtherServer,
     ) -> BoxFuture<'static, ExitCode> {
         Box::pin(async move {
-            match self.conflict(routes.is_none()) {
+            let embedded: Embedded = self.embedded.with_users(self.has_users());
+            match self.conflict(if routes.is_some() { Host::Actix } else { Host::Mounted }) {
                 Some(conflict) => self.refuse(conflict).await,
-                None => self.embedded.run(&self.nodes, &self.endpoint, routes, other).await,
+                None => embedded.run(&self.nodes, &self.endpoint, routes, other).await,
             }
         })
     }
 
     /// Returns why the program must not serve. With a login, no route for clients may escape it.
-    fn conflict(&self, is_mounted: bool) -> Option<String> {
+    fn conflict(&self, host: Host) -> Option<String> {
+        let anonymous: Option<&str> = self.callers.login.as_ref().and_then(Login::own_pattern);
+        match (host, &self.open, anonymous) {
+            (Host::Actix, None, Some(pattern)) => {
+                return Some(format!("the login opens {pattern}; add that route in `with_open_routes`"));
+            }
+            (Host::Axum | Host::Mounted, Some(_), _) => {
+                return Some("`with_open_routes` needs `serve` or `serve_beside`".to_owned());
+            }
+            _ => {}
+        }
         let escapes = [
             (
                 !self.public.is_empty(),
                 "`with_public_routes`; list each open route with `Login::with_anonymous`",
             ),
             (self.own_api.is_some(), "`with_client_api`; pass those routes to `serve`"),
-            (is_mounted, "`serve_mounted`; pass your routes to `serve`"),
+            (matches!(host, Host::Mounted), "`serve_mounted`; pass your routes to `serve`"),
         ];
         match escapes.into_iter().find(|(is_used, _)| *is_used && self.callers.login.is_some()) {
             Some((_, call)) => Some(format!("a login can't guard the routes of {call}")),
@@ -240,7 +266,10 @@ impl ServerParts {
     /// Adds the routes of the framework to a server of the application.
     pub(crate) fn embed(&self, app: &mut web::ServiceConfig) {
         self.add_data(app);
-        self.embedded.mount(app, &self.nodes, &self.endpoint, |scope| self.mount_framework(scope));
+        self.embedded.mount(app, &self.nodes, &self.endpoint, |scope| {
+            self.mount_framework(scope);
+            self.mount_own_api(scope);
+        });
     }
 
     fn with_framework(self: Arc<Self>, routes: Routes, patterns: Option<FindPattern>) -> Routes {
@@ -248,8 +277,12 @@ impl ServerParts {
         let public = gate.map_or_else(|| self.public.clone(), PublicPaths::behind);
         Arc::new(move |app| {
             self.mount_framework(app);
-            public.mount(app, self.own_api.is_some());
-            routes(app);
+            public.install(app, self.own_api.is_some());
+            mount_apart(app, self.open.as_deref().map(|open| open as _), &|app| {
+                self.mount_own_api(app);
+                self.own_api.iter().for_each(|_| public.mark(app));
+                routes(app);
+            });
         })
     }
 
@@ -274,8 +307,7 @@ impl ServerParts {
         self.add_data(app);
         self.command_check.install(app);
         match &self.own_api {
-            // An application's routes must not hide the admin routes. Those of `ShardApi` replace some.
-            Some(own_api) => app.configure(self.admin.routes()).configure(&**own_api),
+            Some(_) => app.configure(self.admin.routes()),
             None => {
                 for &path in self.closed.iter().filter(|_| is_unchecked) {
                     let endpoint = self.endpoint.clone();
@@ -288,10 +320,15 @@ impl ServerParts {
                 app.configure(&*self.api).configure(self.admin.routes())
             }
         };
-        app.app_data(web::JsonConfig::default().limit(self.settings.body_bytes_max))
-            // The guard requires a lower role for these paths. A route of the application with a wildcard
-            // must not receive them.
-            .service(web::scope("/raft").default_service(web::to(HttpResponse::NotFound)));
+        app.app_data(web::JsonConfig::default().limit(self.settings.body_bytes_max));
+    }
+
+    /// Follows the admin routes, which the application must not hide. Those of `ShardApi` replace some.
+    fn mount_own_api(&self, app: &mut web::ServiceConfig) {
+        self.own_api.iter().for_each(|own_api| own_api(app));
+        // The guard requires a lower role for these paths. A route of the application with a wildcard must
+        // not receive them.
+        app.service(web::scope("/raft").default_service(web::to(HttpResponse::NotFound)));
     }
 }
 

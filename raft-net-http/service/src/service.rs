@@ -20,6 +20,7 @@ use crate::{
     event_stream::number_of,
     idempotency_key::IdempotencyKey,
     leading::Leading,
+    plain_write::PlainWrite,
     server_parts::{Nodes, Routes, ServerParts},
     session::Session,
 };
@@ -92,9 +93,15 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
 
     /// Submits a command, and returns its output once it is committed and applied. Every node accepts writes.
     ///
+    /// If the handler's request has an `Idempotency-Key`, a retry gets the first output of each write. The
+    /// retry must submit the same commands in the same order, so the writes of such a request take turns. For
+    /// a command with a date or a random id, use [`Service::write_once`]. Also use it in a spawned task and
+    /// in your own server, where this method sees no key.
+    ///
     /// # Errors
     ///
-    /// See [`Node::write`]. [`Error::done`] says whether the command may have been applied.
+    /// See [`Node::write`]. [`Error::done`] says whether the command may have been applied. With a key, also
+    /// those of `write_once`, and `Invalid` on an open or public route, where a key has no owner.
     pub async fn write(&self, command: M::Command) -> Result<M::Output, Error> {
         self.write_in(Session::default(), command).await
     }
@@ -108,6 +115,11 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     ///
     /// The same as [`Service::write`], or the session has expired or no longer has the output.
     pub async fn write_in(&self, session: Session, command: M::Command) -> Result<M::Output, Error> {
+        if let Some(write) = PlainWrite::of(session) {
+            return write
+                .submit::<M, _>(command, |key, command| submit_keyed(&self.node, key, command))
+                .await;
+        }
         let write = session.begin(&self.server, &command)?;
         let output = submit_in(&self.node, session.headers, command).await?;
         write.into_iter().for_each(|write| write.end(Done::Yes));
@@ -117,9 +129,12 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// Does the same as [`Service::write`] once for each idempotency key of a user. A retry gets the first
     /// output, on any node, for as long as the setting `idempotency_key_lifetime` says. Default: one hour.
     ///
-    /// `user` identifies the caller that you have authenticated. Each user has separate keys, so none can get
-    /// the output of another. A retry has the same method, path and query, and the same body or command.
-    /// A key protects one write, so a second command of one request and user fails.
+    /// `user` identifies the caller that you have authenticated. Each user has separate keys. If callers of
+    /// a login share a `user`, another caller's key gives `KeyReused`, and never its output.
+    ///
+    /// A retry has the same method, path and query. It also has the same body, the same value in
+    /// [`StrictJson`](crate::StrictJson), or else the same command. A key protects one write, so a second
+    /// command of one request and user fails.
     ///
     /// # Errors
     ///

@@ -74,8 +74,8 @@ impl Session {
                            `write_once` there.";
             server.endpoint.warn(ProblemKind::SessionsAreShared, message);
         } else if self.has_key && !self.headers.is_in_session() {
-            let message = "A request has the header Idempotency-Key, but its handler calls `write_in`, so a \
-                           retry is applied again. Call `write_once`.";
+            let message = "A request has the header Idempotency-Key, but `write_in` does not use it here, \
+                           so a retry is applied again. Call `write_once`.";
             server.endpoint.warn(ProblemKind::KeyIsIgnored, message);
         }
     }

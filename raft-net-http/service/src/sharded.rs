@@ -21,6 +21,7 @@ use crate::{
     error::Error,
     event_stream::number_of,
     idempotency_key::IdempotencyKey,
+    plain_write::PlainWrite,
     server_parts::{Nodes, Routes, ServerParts},
     session::Session,
 };
@@ -80,7 +81,8 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
         self
     }
 
-    /// Submits a command to its shard, and returns its output once it is committed and applied.
+    /// Submits a command to its shard, and returns its output once it is committed and applied. It uses
+    /// the key of its request as [`Service::write`](crate::Service::write) does.
     ///
     /// # Errors
     ///
@@ -101,6 +103,11 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
     /// The same as [`ShardedService::write`], or the header is missing or names another shard, or the session
     /// has expired or no longer has the output.
     pub async fn write_in(&self, session: Session, command: M::Command) -> Result<M::Output, Error> {
+        if let Some(write) = PlainWrite::of(session) {
+            return write
+                .submit::<M, _>(command, |key, command| submit_keyed_to_shard(&self.node, key, command))
+                .await;
+        }
         let write = session.begin(&self.server, &command)?;
         let output = submit_sharded(&self.node, session.headers, session.shard, command).await?;
         write.into_iter().for_each(|write| write.end(Done::Yes));

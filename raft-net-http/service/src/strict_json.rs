@@ -21,7 +21,7 @@ use crate::error::Error;
 /// may omit the content type. In an `Option` of actix-web, a refused body is `None`, as with `Json`.
 ///
 /// It accepts a byte order mark, and `2.0` for an integer. Each of its errors is JSON, and large bodies share
-/// a memory budget.
+/// a memory budget. `write_once` recognizes a retry by its value, however the JSON is spelled.
 #[derive(Clone, Copy, Debug)]
 pub struct StrictJson<T>(pub T);
 
@@ -31,10 +31,11 @@ impl<T: Serialize + DeserializeOwned + 'static> FromRequest for StrictJson<T> {
 
     fn from_request(request: &HttpRequest, payload: &mut Payload) -> Self::Future {
         let checked = refuse_foreign_form(&|name| request.headers().get(name).map(|it| it.as_bytes()));
-        BodyHash::watch(request, payload);
+        let hash = BodyHash::watch(request, payload);
         let (body, encoding) =
             (Bytes::from_request(request, payload), request.headers().get(ENCODING).cloned());
-        let rules = JsonRules { body_bytes_max: request.app_data().copied(), upload: Upload::of(request) };
+        let rules =
+            JsonRules { body_bytes_max: request.app_data().copied(), upload: Upload::of(request), hash };
         Box::pin(async move {
             checked?;
             let body = complete(body.await).map_err(Failure)?;

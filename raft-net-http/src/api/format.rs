@@ -7,6 +7,7 @@ use actix_web::{
     http::{StatusCode, header::HeaderValue},
     web::Bytes,
 };
+use raft_actor::internal::request_fingerprint;
 use raft_actor::{BatchStateMachine, Encoding};
 use raft_actor_protocol::{
     ApiError,
@@ -24,6 +25,7 @@ use super::{
     uploads::Upload,
     whole_floats,
 };
+use crate::common::body_hash::BodyHash;
 use crate::{
     common::media::{BYTE_ORDER_MARK, JSON_LINES},
     server::guard::BodyBytesMax,
@@ -125,6 +127,8 @@ impl Format {
 pub struct JsonRules {
     pub body_bytes_max: Option<BodyBytesMax>,
     pub upload: Option<Upload>,
+    /// Set if the request has an idempotency key.
+    pub hash: Option<BodyHash>,
 }
 
 impl JsonRules {
@@ -137,7 +141,13 @@ impl JsonRules {
         if let Some(upload) = &self.upload {
             upload.reserve(body.len()).await?;
         }
-        self.decode(body, encoding)
+        let hash: Option<BodyHash> = self.hash.clone();
+        let value: T = self.decode(body, encoding)?;
+        if let Some(hash) = hash {
+            hash.set(body);
+            let _ = request_fingerprint(&value).map(|value| hash.value().set(value));
+        }
+        Ok(value)
     }
 
     fn decode<T: Serialize + DeserializeOwned>(

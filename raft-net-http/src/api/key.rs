@@ -68,6 +68,12 @@ impl KeyHeader {
         KeyedRequest { key: prefix(&key), user: user.map(|_| prefix(&scope)), fingerprint }
     }
 
+    /// Returns the key of the write with this number in one request. No client can send it, unless the number
+    /// is 0.
+    pub fn numbered(self, number: u64) -> KeyHeader {
+        if number == 0 { self } else { KeyHeader(format!("{}\0{number}", self.0)) }
+    }
+
     /// Returns the error for a request that needs a key.
     pub fn missing() -> ApiError {
         invalid("the request needs the header Idempotency-Key; send a new UUID, and repeat it in a retry")
@@ -116,6 +122,11 @@ fn unescape(quoted: &[u8]) -> Option<Vec<u8>> {
 /// Identifies the content of a request in every release.
 pub fn fingerprint(request: &impl Serialize) -> Result<u64, ApiError> {
     request_fingerprint(request).map_err(|error| invalid(format!("cannot serialize the request: {error}")))
+}
+
+/// Makes a half of a fingerprint differ between the users of one key. Stored keys contain the result.
+pub fn for_user(half: u32, user: &[u8]) -> u32 {
+    u32::from_be_bytes(prefix(&Sha256::new_with_prefix(half.to_be_bytes()).chain_update(user).finalize()))
 }
 
 /// Does the same within one process, and also covers empty fields.

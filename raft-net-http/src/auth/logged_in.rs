@@ -9,7 +9,7 @@ use raft_actor_protocol::{ApiError, error::ErrorKind};
 #[derive(Clone)]
 pub struct LoggedIn {
     /// Owns the idempotency keys of the caller.
-    pub(crate) id: Arc<[u8]>,
+    pub id: Arc<[u8]>,
     caller: Arc<dyn Any + Send + Sync>,
 }
 

@@ -13,7 +13,13 @@ use sha2::{Digest, Sha256};
 /// An extension of each request with an idempotency key. It has a value once the handler has read the whole
 /// body. This type is public only for `raft-service`.
 #[derive(Clone, Debug, Default)]
-pub struct BodyHash(Arc<OnceLock<u32>>);
+pub struct BodyHash(Arc<Hashes>);
+
+#[derive(Debug, Default)]
+struct Hashes {
+    bytes: OnceLock<u32>,
+    value: OnceLock<u64>,
+}
 
 impl BodyHash {
     /// Hashes the body while its reader receives it. Only the first call for a request has an effect.
@@ -32,7 +38,7 @@ impl BodyHash {
                 match (&piece, &mut hasher) {
                     (Poll::Ready(Some(Ok(bytes))), Some(hasher)) => hasher.update(bytes),
                     (Poll::Ready(Some(Err(_))), _) => hasher = None,
-                    (Poll::Ready(None), Some(hasher)) => _ = hash.0.set(finish(hasher.clone())),
+                    (Poll::Ready(None), Some(hasher)) => _ = hash.0.bytes.set(finish(hasher.clone())),
                     _ => {}
                 }
                 piece
@@ -44,12 +50,17 @@ impl BodyHash {
 
     /// Sets the whole body, unless the hash is known.
     pub fn set(&self, body: &[u8]) {
-        self.0.get_or_init(|| finish(Sha256::new_with_prefix(body)));
+        self.0.bytes.get_or_init(|| finish(Sha256::new_with_prefix(body)));
     }
 
     /// Returns the hash. Stored keys contain it, so it must never change.
     pub fn get(&self) -> Option<u32> {
-        self.0.get().copied()
+        self.0.bytes.get().copied()
+    }
+
+    /// Has the fingerprint of the decoded body, which does not depend on its spelling.
+    pub fn value(&self) -> &OnceLock<u64> {
+        &self.0.value
     }
 
     /// Returns whether the body is known to be empty.

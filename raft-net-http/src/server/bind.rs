@@ -22,7 +22,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(30);
 
 /// Why [`run()`](crate::run()) could not start the servers.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ListenError {
+pub(crate) enum ListenError {
     #[error("cannot listen on {address}: {source}; {}", advice(.source))]
     Address { address: String, source: io::Error },
     #[error(
@@ -30,6 +30,12 @@ pub(super) enum ListenError {
          and change all data; set `certs`, listen on 127.0.0.1, or set `insecure` if you trust the network"
     )]
     Insecure { address: String },
+    #[error(
+        "this node has a login, public routes or tokens, but a proxy on its machine would let everyone reach \
+         the routes of operators or nodes, and so all data; set `certs`, or set both `tokens` and \
+         `peer_address`; for a test, use `raftctl dev` or `insecure`"
+    )]
+    OpenToProxies,
     #[error("cannot start the threads of the HTTP server: {0}")]
     Threads(#[source] io::Error),
     #[error("cannot receive signals: {0}")]

@@ -27,8 +27,10 @@ pub(crate) mod body;
 pub(crate) mod cors;
 pub(crate) mod login;
 pub(crate) mod login_layers;
+pub(crate) mod open;
 pub(crate) mod origin;
 pub(crate) mod public;
+pub(crate) mod request_key;
 mod revocation;
 mod routes;
 
@@ -57,6 +59,7 @@ pub(crate) use self::{body::BodyBytesMax, public::PublicPaths};
 use self::{
     body::{Body, Limits},
     login::LoginGate,
+    open::OnlyOpen,
     origin::Addresses,
 };
 use crate::{
@@ -82,6 +85,9 @@ pub struct RequestGuard {
     is_for_server: bool,
     tokens: Option<Tokens>,
 }
+
+/// The kind of a refusal, and its text.
+type Rejected = (ErrorKind, String);
 
 /// The tokens of the server, in a public request. A guard of a single route still checks them.
 struct ServerTokens(Tokens);
@@ -124,7 +130,7 @@ impl RequestGuard {
 
     /// Wraps a resource in [`RequestGuard::for_operators`], and declares this to the guard of the server,
     /// which would otherwise tell a viewer that it needs the role client. This replaces the name of the
-    /// resource.
+    /// resource. In a `Service`, add it in `with_open_routes`.
     pub fn operator_route(&self, resource: Resource) -> impl HttpServiceFactory + use<> {
         resource.name(routes::OPERATORS).wrap(self.clone().for_operators())
     }
@@ -178,23 +184,26 @@ impl RequestGuard {
             && (!must_identify || authorize(needed, caller, token).is_ok())
     }
 
-    /// Returns an error if a request must not reach the application.
-    fn check(&self, request: &HttpRequest, token: Option<Token>) -> Result<(), (ErrorKind, String)> {
+    /// Returns an error if a request must not reach the application. If only its likely route admits it,
+    /// returns the refusal for any other route.
+    fn check(&self, request: &HttpRequest, token: Option<Token>) -> Result<Option<Rejected>, Rejected> {
         let caller = request.conn_data::<Caller>();
         let must_identify = caller.is_some() || token.is_some();
         let checked = self.addresses.check(request.head(), must_identify);
         checked.map_err(|refusal| (ErrorKind::Forbidden, refusal))?;
         if !must_identify {
-            return Ok(());
+            return Ok(None);
         }
         if self.is_for_operators {
-            return authorize(CallerRole::Operator, caller, token);
+            return authorize(CallerRole::Operator, caller, token).map(|()| None);
         }
-        let Some(needed) = role_for(request.head()) else { return Ok(()) };
+        let Some(needed) = role_for(request.head()) else { return Ok(None) };
+        let Err(refusal) = authorize(needed, caller, token) else { return Ok(None) };
         // Only a rejected request pays for the search of its route. A route for operators has its own guard.
-        authorize(needed, caller, token).or_else(|_| {
-            routes::declared_role(request, needed).map_or(Ok(()), |needed| authorize(needed, caller, token))
-        })
+        let declared: Option<CallerRole> = routes::declared_role(request, needed);
+        declared.map_or(Ok(()), |needed| authorize(needed, caller, token))?;
+        request.extensions_mut().insert(OnlyOpen(declared));
+        Ok(Some(refusal))
     }
 
     /// Sets the timeout for receiving a request body. Default: 10 s, or 1 s per MiB of the server's maximum
@@ -297,7 +306,8 @@ where
             return Box::pin(async { Ok(answer.await?.map_into_left_body()) });
         }
         let (token, grant) = self.guard.token_of(request.request());
-        if let Err((kind, refusal)) = self.guard.check(request.request(), token) {
+        let checked = self.guard.check(request.request(), token);
+        if let Err((kind, refusal)) = checked {
             let body = request.take_payload();
             let answer = rejection(request.path(), kind, refusal);
             let answer = answer.map_body(|_, answer| EitherBody::right(close_after(answer, body)));
@@ -316,6 +326,13 @@ where
         let answer = self.service.call(request);
         let answer = async {
             let answer = answer.await?;
+            if let Ok(Some((kind, refusal))) = checked
+                && !routes::has_reached_lower_role(answer.request())
+            {
+                let refusal = rejection(answer.request().path(), kind, refusal);
+                let refusal = refusal.map_body(|_, text| EitherBody::right(close_after(text, body)));
+                return Ok(answer.into_response(refusal));
+            }
             Ok(match body {
                 Some(body) => Body::finish(body, answer),
                 None => answer.map_into_left_body(),

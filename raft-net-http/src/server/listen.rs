@@ -34,7 +34,7 @@ use super::{
     exit::report,
     guard::{
         BodyBytesMax,
-        login_layers::{add_cors_headers, require_login},
+        login_layers::{add_cors_headers, enter, require_login},
     },
     hangup::Credentials,
     other_server::Running,
@@ -61,6 +61,10 @@ pub struct Listen {
     pub(super) guard: RequestGuard,
     pub(super) tls: Option<Tls>,
     pub(super) is_insecure: bool,
+    /// Whether the application checks callers itself, with a login or on public routes.
+    pub(super) has_users: bool,
+    /// Whether the cluster only serves to try something.
+    pub(crate) is_trial: bool,
     data: Option<PathBuf>,
     timeouts: Timeouts,
     frame_bytes_min: usize,
@@ -95,6 +99,8 @@ impl Listen {
             guard,
             tls: None,
             is_insecure: false,
+            has_users: false,
+            is_trial: false,
             data: None,
             timeouts: Timeouts::default(),
             frame_bytes_min: 0,
@@ -215,8 +221,24 @@ impl Listen {
         endpoint
     }
 
+    /// Declares that the application checks callers itself. This is public only for `raft-service`.
+    #[doc(hidden)]
+    pub fn with_users(self, has_users: bool) -> Listen {
+        Listen { has_users, ..self }
+    }
+
+    /// A node that checks callers expects strangers, who reach loopback through a proxy. No header proves
+    /// that a caller is direct, and tokens don't protect the routes of the nodes.
+    pub(crate) fn check_proxies(&self) -> Result<(), ListenError> {
+        let has_tokens: bool = self.guard.tokens().is_some();
+        let is_closed: bool = self.tls.is_some() || (has_tokens && self.peer_address.is_some());
+        let is_safe: bool = is_closed || self.is_insecure || self.is_trial || !(self.has_users || has_tokens);
+        if is_safe { Ok(()) } else { Err(ListenError::OpenToProxies) }
+    }
+
     /// Returns the listeners for clients and for peers.
     async fn bind(&self) -> Result<(Option<TcpListener>, Option<TcpListener>), ListenError> {
+        self.check_proxies()?;
         let is_loopback_only: bool = self.tls.is_none() && !self.is_insecure;
         Ok(match (&self.mounted, self.peer_address.as_deref()) {
             (Some(_), None) => (None, None),
@@ -325,6 +347,7 @@ async fn bind_and_start(
         let app = App::new()
             .wrap_fn(|request, service| catch_panics(usual_forms::rewrite(request), service))
             .wrap_fn(avoid_chunks)
+            .wrap_fn(enter)
             .wrap(from_fn(require_login))
             .wrap(guard.clone())
             .wrap_fn(admit)

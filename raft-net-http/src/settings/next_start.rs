@@ -98,6 +98,7 @@ impl Started {
         let addresses = next.peer_address.iter().chain([&next.address]);
         let checks =
             (addresses.filter(|it| it.parse::<SocketAddr>().is_ok()).map(|it| next.check_exposure(it)))
+                .chain([next.check_proxies()])
                 .chain(next.trace.as_deref().map(check_trace))
                 .chain((next.data != self.data).then(|| check_data(&next.data)));
         let failed = Vec::from_iter(checks.filter_map(Result::err));

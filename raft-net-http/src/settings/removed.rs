@@ -24,6 +24,11 @@ pub(super) fn names(definitions: &[Definition]) -> impl Iterator<Item = &'static
     REMOVED.into_iter().map(|it| it.0).filter(|name| definitions.iter().all(|it| it.name != *name))
 }
 
+/// Returns all names that a source may contain.
+pub(super) fn known_names(definitions: &[Definition]) -> impl Iterator<Item = &'static str> {
+    definitions.iter().map(|it| it.name).chain(names(definitions))
+}
+
 /// Returns a warning if `value` describes what every node does, and otherwise an error with the upgrade step.
 /// Returns `None` for the name of no removed setting. This is public only for `raft-service`.
 pub fn judge_removed_setting(name: &str, value: &str) -> Option<Result<String, String>> {

@@ -42,7 +42,18 @@ impl Values {
         name: &str,
         mut parse: impl FnMut(&str) -> Result<(N, String), &'static str>,
     ) -> Vec<(N, String)> {
+        let settings: Vec<&str> = self.known_names();
         let list = self.take(name, |value| {
+            // In TOML, a table takes all later lines, so the setting would be ignored, and its value a secret.
+            if let ValueKind::Table(table) = &value.kind
+                && let Some(setting) = settings.iter().find(|it| table.contains_key(**it))
+            {
+                return Err(format!(
+                    "the table contains the setting {setting}; move it above [{name}]; for a user \
+                     with that name, write the list as [\"NAME=SECRET\"]"
+                )
+                .into());
+            }
             let parse =
                 |(number, item): (u32, String)| Ok(parse(&item).map_err(|it| format!("item {number} {it}"))?);
             (1..).zip(items(value)?).map(parse).collect::<Converted<Vec<_>>>()

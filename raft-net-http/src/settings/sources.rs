@@ -18,7 +18,9 @@ use toml_writer::{ToTomlValue, TomlStringBuilder};
 use super::{
     Definition, SettingsError, Values,
     backups::printable_value,
-    file, removed, spelling, table,
+    file,
+    removed::{self, known_names},
+    spelling, table,
     values::{Origin, is_unset},
 };
 
@@ -149,10 +151,6 @@ impl Sources {
         };
         variables.into_iter().filter_map(setting).collect()
     }
-}
-
-fn known_names(definitions: &[Definition]) -> impl Iterator<Item = &'static str> {
-    definitions.iter().map(|it| it.name).chain(removed::names(definitions))
 }
 
 /// Kubernetes sets `RAFT_PORT=tcp://...` in every pod if a service has the name `raft`.

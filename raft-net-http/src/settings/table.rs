@@ -141,12 +141,13 @@ table! {
          connections, and accepts only nodes and clients with a certificate.";
     optional("tokens", "tokens") => tokens: load(values, name, Tokens::load),
         "File with a line from `raftctl token new` for each token. Callers with one of these tokens need no\n\
-         certificate. Without certificates, every caller then needs a token.";
+         certificate. Without certificates, every caller then needs a token, and the node needs\n\
+         `peer_address`.";
     new("insecure", "false") => insecure: values.flag(name),
         "Without certificates, a node can only listen on an address of its own machine, such as 127.0.0.1.\n\
          This setting allows every address. Everyone who can reach the node can then read and change all\n\
          data, and remove nodes. With `tokens`, clients need a token, but others can still pretend to be a\n\
-         node.";
+         node. It also lets a node with a login, public routes or `tokens` trust every local proxy.";
     new("http_workers", "1") => http_workers: read_workers(values, name),
         "Number of threads that serve HTTP, 1 to 256. Raft uses another thread. `auto` means one fewer\n\
          than the available CPU cores, but at least 1 and at most 8.";

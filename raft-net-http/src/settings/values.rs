@@ -18,7 +18,7 @@ use raft_actor_protocol::{
 
 use super::{
     Definition,
-    removed::{self, judge_removed_setting},
+    removed::{self, judge_removed_setting, known_names},
     spelling::closest,
 };
 use crate::{
@@ -126,6 +126,10 @@ impl Values {
         assert!(unread.is_empty(), "the program defines these settings, but does not read them: {unread:?}");
         self.warnings.iter().for_each(|warning| warn(warning));
         if self.problems.is_empty() { Ok(()) } else { Err(SettingsError { problems: self.problems }) }
+    }
+
+    pub(super) fn known_names(&self) -> Vec<&'static str> {
+        known_names(&self.definitions).collect()
     }
 
     /// Removes the value of a setting if it is empty, so that a required setting can be missing.

@@ -1,6 +1,6 @@
 //! Passes a request of actix-web to an axum router. The two use different versions of the crate `http`.
 
-use std::panic::resume_unwind;
+use std::{panic::resume_unwind, sync::Arc};
 
 use actix_web::{
     HttpMessage, HttpRequest, HttpResponse,
@@ -21,7 +21,7 @@ use axum::{
 };
 use raft_actor::internal::FeedHistory;
 use raft_actor_client::error::ErrorKind;
-use raft_net_http::internal::{BodyHash, LoggedIn, Upload};
+use raft_net_http::internal::{BodyHash, LoggedIn, RequestKey, Upload};
 use tokio::{runtime::Handle, sync::oneshot, task::JoinError};
 use tower_service::Service as _;
 
@@ -47,7 +47,7 @@ pub(super) async fn forward(
     let request: Request = convert_request(&request, payload.into_inner())
         .map_err(|error| Error::new(ErrorKind::Invalid, format!("cannot read the request: {error}")))?;
     let (reply, response) = oneshot::channel();
-    let task = runtime.spawn(respond(router, request, reply));
+    let task = runtime.spawn(respond(router, request, RequestKey::current(), reply));
     let Ok(response) = response.await else {
         if let Err(Ok(panic)) = task.await.map_err(JoinError::try_into_panic) {
             // The server reports it like the panic of an actix-web handler.
@@ -59,10 +59,15 @@ pub(super) async fn forward(
     Ok(convert_response(response, is_head))
 }
 
-async fn respond(mut router: Router, request: Request, mut reply: oneshot::Sender<Response>) {
+async fn respond(
+    mut router: Router,
+    request: Request,
+    key: Option<Arc<RequestKey>>,
+    mut reply: oneshot::Sender<Response>,
+) {
     // A router is always ready, and never fails.
     let Ok(response) = tokio::select! {
-        response = router.call(request) => response,
+        response = RequestKey::scope(key, async { router.call(request).await }) => response,
         () = reply.closed() => return,
     };
     let (head, body) = response.into_parts();

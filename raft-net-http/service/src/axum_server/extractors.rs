@@ -62,7 +62,7 @@ impl<T: Sync> FromRequestParts<T> for IdempotencyKey {
         // A nested router sees only the end of the path.
         let uri = request.extensions.get::<OriginalUri>().map_or(&request.uri, |original| &original.0);
         let route = [request.method.as_str(), uri.path(), uri.query().unwrap_or_default()];
-        IdempotencyKey::new(KeyHeader::read(values)?, route, body, writes)
+        IdempotencyKey::new(KeyHeader::read(values)?, route, body, writes, request.extensions.get())
     }
 }
 
@@ -73,14 +73,15 @@ impl<S: Send + Sync, T: Serialize + DeserializeOwned> FromRequest<S> for StrictJ
         refuse_foreign_form(&|name| request.headers().get(name).map(|it| it.as_bytes()))
             .map_err(IntoResponse::into_response)?;
         let (extensions, encoding) = (request.extensions(), request.headers().get(ENCODING).cloned());
-        let hash = extensions.get::<BodyHash>().cloned();
-        let rules =
-            JsonRules { body_bytes_max: extensions.get().copied(), upload: extensions.get().cloned() };
+        let rules = JsonRules {
+            body_bytes_max: extensions.get().copied(),
+            upload: extensions.get().cloned(),
+            hash: extensions.get().cloned(),
+        };
         let body: Bytes = Bytes::from_request(request, state).await.map_err(|rejection| {
             let is_too_large = rejection.status() == StatusCode::PAYLOAD_TOO_LARGE;
             Error::from(incomplete(is_too_large, &rejection)).into_response()
         })?;
-        hash.inspect(|hash| hash.set(&body));
         let value = rules.read(&body, encoding.as_ref().map(|it| it.as_bytes())).await;
         value.map(StrictJson).map_err(|failure| Error::from(failure).into_response())
     }

@@ -20,7 +20,13 @@ use raft_actor_protocol::{
 };
 use tokio::time::timeout;
 
-use super::{RequestGuard, anonymous::Anonymous, cors, routes::declared_role};
+use super::{
+    RequestGuard,
+    anonymous::{Anonymous, Reached},
+    cors,
+    open::{OnlyOpen, OpenRoute},
+    routes::declared_role,
+};
 use crate::{
     auth::{
         caller::{is_reserved, role_for},
@@ -44,8 +50,8 @@ pub const NO_SESSIONS: &str = "a caller with a login gets no session; send the h
 pub type Identify =
     Arc<dyn Fn(HeaderMap) -> LocalBoxFuture<'static, Result<LoggedIn, Refusal>> + Send + Sync>;
 
-/// Returns what a request reaches in a router other than that of actix-web. See `Anonymous::opens`.
-pub type FindPattern = Arc<dyn Fn(&HttpRequest) -> Option<String> + Send + Sync>;
+/// Returns what a request reaches in a router other than that of actix-web.
+pub type FindPattern = Arc<dyn Fn(&HttpRequest) -> Option<Reached> + Send + Sync>;
 
 /// The login of a server. This type is public only for `raft-service`.
 #[derive(Clone)]
@@ -81,8 +87,14 @@ impl LoginGate {
             path if ONLY_WITH_LOGIN.contains(&path) => true,
             path if ALSO_WITH_LOGIN.contains(&path) => role_for(request.head()).is_none_or(lacks),
             path if is_reserved(path) => false,
-            _ => declared_role(request, CallerRole::Client)
-                .is_some_and(|it| it == CallerRole::Client || lacks(it)),
+            _ => {
+                let role: Option<CallerRole> = declared_role(request, CallerRole::Client);
+                let is_covered: bool = role.is_some_and(|it| it == CallerRole::Client || lacks(it));
+                if !is_covered {
+                    request.extensions_mut().insert(OnlyOpen(role));
+                }
+                is_covered
+            }
         };
         request.extensions_mut().insert(IsCovered(is_covered));
         is_covered
@@ -92,15 +104,13 @@ impl LoginGate {
         if !self.anonymous.iter().any(|it| it.has_method_of(request)) {
             return false;
         }
-        let of_actix = request.resource_map().match_pattern(request.match_info().as_str());
-        // A default service of actix-web has no pattern, and may be that of any scope.
-        of_actix
-            .or_else(|| self.find_pattern.as_ref()?(request))
-            .is_some_and(|route| self.opens(request, &route))
-    }
-
-    pub(super) fn opens(&self, request: &HttpRequest, route: &str) -> bool {
-        self.anonymous.iter().any(|it| it.opens(request, route))
+        let path: &str = request.match_info().as_str();
+        let reached: Option<Reached> = match &self.find_pattern {
+            _ if is_reserved(path) => request.resource_map().match_pattern(path).map(Reached::Route),
+            Some(find) => find(request),
+            None => OpenRoute::of(request).map(|route| Reached::Route(route.pattern)),
+        };
+        reached.is_some_and(|reached| self.anonymous.iter().any(|it| it.opens(request, &reached)))
     }
 
     /// Only a refusal keeps its kind. After any other failure, the client may retry.

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use actix_web::{
-    Error, HttpMessage, HttpRequest, ResponseError,
+    Error, HttpMessage, HttpRequest,
     body::{EitherBody, MessageBody},
     dev::{Service, ServiceRequest, ServiceResponse},
     error::InternalError,
@@ -14,17 +14,19 @@ use actix_web::{
     middleware::Next,
 };
 use futures_util::FutureExt;
-use raft_actor_protocol::{
-    ApiError,
-    error::{Done, ErrorKind},
-};
+use raft_actor_protocol::CallerRole;
 use tokio::time::sleep;
 
-use super::{cors, login::LoginGate, public::PublicPaths, revocation};
-use crate::common::{
-    close_after::close_after,
-    failure::{Failure, Refusal},
+use super::{
+    cors,
+    login::LoginGate,
+    open::{OnlyOpen, steer},
+    public::PublicPaths,
+    request_key::RequestKey,
+    revocation,
+    routes::declared_role,
 };
+use crate::common::{close_after::close_after, failure::Refusal};
 
 /// How often a request in progress passes the login again.
 const RECHECK_EVERY: Duration = Duration::from_secs(60);
@@ -48,13 +50,8 @@ pub(crate) async fn require_login<B: MessageBody + 'static>(
     let caller = match decision {
         Ok(Some(caller)) => caller,
         Ok(None) => {
-            request.extensions_mut().insert(IsAnonymous(gate));
-            let response = next.call(request).await?;
-            let Err(error) = confirm_route(response.request()) else {
-                return Ok(response.map_into_left_body());
-            };
-            let refusal = Failure(ApiError { done: Done::Maybe, ..error }).error_response();
-            return Ok(response.into_response(refusal).map_into_right_body());
+            request.extensions_mut().insert(OnlyOpen(None));
+            return Ok(next.call(request).await?.map_into_left_body());
         }
         Err(mut response) => {
             if response.status() == StatusCode::UNAUTHORIZED {
@@ -79,22 +76,14 @@ pub(crate) async fn require_login<B: MessageBody + 'static>(
     revocation::guard_response(response, (), expired.boxed_local()).await
 }
 
-/// An extension of a request that has skipped the login.
-struct IsAnonymous(Arc<LoginGate>);
-
-/// Fails if a request has skipped the login, but has reached a route that needs it. Before its router runs,
-/// actix-web names the first route that matches the path, even one for another method. This function is
-/// public only for `raft-service`.
-pub fn confirm_route(request: &HttpRequest) -> Result<(), ApiError> {
-    let gate = request.extensions().get::<IsAnonymous>().map(|it| it.0.clone());
-    match gate.and_then(|gate| request.match_pattern().filter(|route| !gate.opens(request, route))) {
-        Some(route) => {
-            let message =
-                format!("an anonymous pattern hides the route {route}; the program must add it earlier");
-            Err(ApiError::new(ErrorKind::Unsupported, message))
-        }
-        None => Ok(()),
-    }
+/// The last step before the router, on every server.
+pub(crate) fn enter<S: Service<ServiceRequest>>(
+    request: ServiceRequest,
+    service: &S,
+) -> impl Future<Output = Result<S::Response, S::Error>> + use<S> {
+    let checked: &HttpRequest = request.request();
+    steer(checked, || declared_role(checked, CallerRole::Client) != Some(CallerRole::Client));
+    RequestKey::scope(RequestKey::of(checked), service.call(request))
 }
 
 /// This is outside all other middleware, so that a page can also read their refusals.

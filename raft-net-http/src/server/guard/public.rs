@@ -53,20 +53,23 @@ impl PublicPaths {
         self.prefixes.is_empty() && self.login.is_none()
     }
 
-    /// Call this just before you add the application's routes. If `follows_others`, earlier routes can have
-    /// paths that are not reserved. They stay protected.
-    pub fn mount(&self, app: &mut web::ServiceConfig, follows_others: bool) {
-        if self.is_empty() {
-            return;
+    /// Call this on the application itself. If `follows_others`, routes before the [mark](PublicPaths::mark)
+    /// can have paths that are not reserved. They stay protected.
+    pub fn install(&self, app: &mut web::ServiceConfig, follows_others: bool) {
+        if !self.is_empty() {
+            app.app_data(PublicPaths { has_marker: follows_others, ..self.clone() });
         }
-        // The marker hides the patterns of later routes from middleware, so it exists only if it is needed.
-        if follows_others {
+    }
+
+    /// Call this between such routes and those of the application. The marker hides the patterns of later
+    /// routes from middleware, so add it only if it is needed.
+    pub fn mark(&self, app: &mut web::ServiceConfig) {
+        if !self.is_empty() {
             let patterns = self.prefixes.iter().flat_map(|it| [it.clone(), format!("{it}/{{rest:.*}}")]);
             app.service(web::resource(Vec::from_iter(patterns)).name(MARKER).guard(fn_guard(|_| false)));
             // An earlier fallback has no pattern, and would receive unchecked requests.
             app.default_service(web::to(HttpResponse::NotFound));
         }
-        app.app_data(PublicPaths { has_marker: follows_others, ..self.clone() });
     }
 
     /// Returns the paths of the server if a request is for one of them. Call this before the router runs.

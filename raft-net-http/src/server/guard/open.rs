@@ -1,0 +1,97 @@
+//! Keeps the open routes of a `Service` apart from its private ones.
+//!
+//! actix-web has no hook between its router and a handler, so the server guesses from the path whether a
+//! request needs a login or a role. Guards and middleware can make that guess wrong. So it only chooses
+//! between two routers, and a request that has skipped a check never enters the one with the private routes.
+
+use actix_web::{
+    HttpMessage, HttpRequest,
+    guard::fn_guard,
+    web::{self, ServiceConfig},
+};
+use raft_actor_protocol::CallerRole;
+
+use crate::auth::caller::is_reserved;
+
+/// The prefix of a copy of the open routes, which never runs. The router's map ends its search at the scope
+/// of the private routes, so only this copy shows the others.
+const LISTED: &str = "/raft/open-routes";
+
+/// An extension of a request that must not reach a private route, with the role that its caller has proven.
+#[derive(Clone, Copy)]
+pub(super) struct OnlyOpen(pub(super) Option<CallerRole>);
+
+/// Application data of a server in which only the open routes can lower a role.
+struct Apart {
+    has_open_routes: bool,
+}
+
+/// Adds the routes of an application. This function is public only for `raft-service`.
+pub fn mount_apart(
+    app: &mut ServiceConfig,
+    open: Option<&dyn Fn(&mut ServiceConfig)>,
+    private: &dyn Fn(&mut ServiceConfig),
+) {
+    app.app_data(Apart { has_open_routes: open.is_some() });
+    let Some(open) = open else { return private(app) };
+    let is_checked = fn_guard(|request| !request.req_data().contains::<OnlyOpen>());
+    app.service(web::scope(LISTED).guard(fn_guard(|_| false)).configure(open))
+        .service(web::scope("").guard(is_checked).configure(private))
+        .configure(open);
+}
+
+/// The open route that a request probably means.
+pub(super) struct OpenRoute<'a> {
+    pub(super) pattern: String,
+    name: Option<&'a str>,
+    /// Whether a private route has the path too, perhaps for another method.
+    is_shared: bool,
+}
+
+impl<'a> OpenRoute<'a> {
+    /// Returns `None` if a private route is more specific, as `/rooms/mine` is beside `/rooms/{id}`.
+    pub(super) fn of(request: &'a HttpRequest) -> Option<OpenRoute<'a>> {
+        // The router matches the decoded path.
+        let (map, path) = (request.resource_map(), request.match_info().as_str());
+        request.app_data::<Apart>().filter(|it| it.has_open_routes && !is_reserved(path))?;
+        let listed: String = format!("{LISTED}{path}");
+        let pattern: String = map.match_pattern(&listed)?.strip_prefix(LISTED)?.to_owned();
+        let private: Option<String> = map.match_pattern(path);
+        let is_as_general =
+            || private.as_ref() == Some(&pattern) || private == map.match_pattern(&any_path(&pattern));
+        let is_shared: bool = private.is_some();
+        (!is_shared || is_as_general()).then(|| OpenRoute {
+            pattern,
+            name: map.match_name(&listed),
+            is_shared,
+        })
+    }
+}
+
+/// Returns a path of this pattern that no narrower pattern is likely to match.
+fn any_path(pattern: &str) -> String {
+    let segments = pattern.split('/').map(|segment| match segment.contains('{') {
+        true if segment.contains(['*', '+']) => "~/~",
+        true => "~",
+        false => segment,
+    });
+    Vec::from_iter(segments).join("/")
+}
+
+/// Returns the name of the route that a request probably means, if that name can declare a role.
+pub(super) fn name_of_route(request: &HttpRequest) -> Option<&str> {
+    let path: &str = request.match_info().as_str();
+    match request.app_data::<Apart>() {
+        Some(_) if !is_reserved(path) => OpenRoute::of(request)?.name,
+        _ => request.resource_map().match_name(path),
+    }
+}
+
+/// Leads a request that has passed all checks to the open routes, if it means one of them. `is_open` says
+/// whether that route is open for the method of the request.
+pub(super) fn steer(request: &HttpRequest, is_open: impl FnOnce() -> bool) {
+    let is_decided: bool = request.extensions().contains::<OnlyOpen>();
+    if !is_decided && OpenRoute::of(request).is_some_and(|route| !route.is_shared || is_open()) {
+        request.extensions_mut().insert(OnlyOpen(Some(CallerRole::Client)));
+    }
+}
