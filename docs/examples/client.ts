@@ -23,7 +23,7 @@ export class NoResult extends Error {
 
 /**
  * Returns a function like `fetch` that takes a path. With `json`, it posts that value.
- * It repeats writes, so each route must use their key, as `/raft/v1/write` and `write_once` do.
+ * It repeats writes, so each route must use their key, as `/raft/v1/write`, `write` and `write_once` do.
  */
 export function connect({ urls, token, attemptMs = 10_000, deadlineMs = 60_000 }: Cluster) {
     let current = 0;
@@ -57,9 +57,13 @@ export function connect({ urls, token, attemptMs = 10_000, deadlineMs = 60_000 }
                 if (used) headers.set("authorization", `Bearer ${used}`);
                 const url = urls[node].replace(/\/$/, "") + path;
                 isSent = true;
-                const response = await fetch(url, { ...init, method, headers, body, signal, redirect: "manual" });
-                const [{ status }, text] = [response, await response.clone().text()];
+                const received = await fetch(url, { ...init, method, headers, body, signal, redirect: "manual" });
+                const [{ status }, bytes] = [received, await received.arrayBuffer()];
+                // Only a copy keeps its body after an abort or a garbage collection. In a browser, a redirect has status 0.
+                const copy = () => new Response(bytes.byteLength ? bytes : null, { status, headers: received.headers });
+                const response = status === 0 ? received : copy();
                 if (response.ok) return response;
+                const text = new TextDecoder().decode(bytes);
                 const isTemporary = status === 408 || status === 429 || (status >= 500 && status !== 501);
                 const done = text.match(/"done":"(no|yes|maybe)"/)?.[1] ?? (status < 400 || isTemporary ? "maybe" : "no");
                 isUnknown ||= key !== null && done !== "no";

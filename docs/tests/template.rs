@@ -27,7 +27,7 @@ fn template(nodes: &Processes, users: &str, webhook: &str) -> Command {
     command.envs([("RAFT_API_USERS", users), ("RAFT_WEBHOOK", webhook), ("NO_PROXY", "127.0.0.1")]);
     // That flag would raise a notice.
     let flags = nodes.node_flags(1, 1).into_iter().filter(|flag| flag != "--join=false");
-    command.env("RAFT_DEPLOYMENT", "eu-prod").args(flags);
+    command.env("RAFT_DEPLOYMENT", "eu-prod").args(flags).arg("--insecure");
     command
 }
 
@@ -155,6 +155,32 @@ fn the_webhook_gets_an_event_again_after_a_failure_and_no_error_shows_its_url() 
 }
 
 #[test]
+fn the_webhook_reuses_its_connection_and_reads_only_the_start_of_a_long_response() {
+    let receiver = TcpListener::bind("127.0.0.1:0").unwrap();
+    receiver.set_nonblocking(true).unwrap();
+    let nodes = start(&format!("http://{}/secret?secret", receiver.local_addr().unwrap()));
+    let sell = |login, seat| {
+        [("1", HOLD), ("2", CONFIRM)].map(|(key, it)| write(&nodes, login, key, &it.replace("A1", seat)))
+    };
+    let await_delivery = || {
+        let list = || raftctl(&nodes.address(1), &["outbox", "list", "webhook"]).unwrap();
+        wait_for(TIMEOUT, "an empty outbox", || (!list().contains("webhook-")).then_some(()));
+    };
+    sell(ADA, "A1");
+    let (mut stream, _) = accept_sale(&receiver);
+    // A client that drops the response reads only its first chunks.
+    let chunks = "1\r\na\r\n".repeat(100);
+    write!(stream, "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n{chunks}0\r\n\r\n").unwrap();
+    await_delivery();
+
+    sell(BOB, "B1");
+    read_until(&mut stream, r#""user":"bob"}"#);
+    stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").unwrap();
+    assert!(stream.write_all(&vec![0; 64 << 20]).is_err(), "the webhook has read the whole body");
+    await_delivery();
+}
+
+#[test]
 fn an_invalid_setting_is_refused_without_its_secret() {
     for (users, webhook, problem) in [
         ("", "stderr", "api_users is not set"),
@@ -167,10 +193,18 @@ fn an_invalid_setting_is_refused_without_its_secret() {
         ("ada=s3cret", "", "webhook is not set"),
         ("ada=s3cret", " ", "webhook is not set"),
         ("ada=s3cret", "localhost:1/s3cret", "webhook: write a URL"),
+        ("ada=s3cret", "http://localhost:/s3cret@127.0.0.1/", "percent-encode the password"),
+        ("ada=s3cret", "http://localhost:1#s3cret@127.0.0.1/", "percent-encode the password"),
+        ("ada=s3cret", "http://localhost:1?s3cret@127.0.0.1/", "percent-encode the password"),
+        ("ada=s3cret", "http://ada:a@localhost\\s3cret@127.0.0.1/", "percent-encode the password"),
     ] {
         let output = template(&Processes::new(1), users, webhook).arg("--check-config").output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert!(!output.status.success() && text.contains(problem) && !text.contains("s3cret"), "{text}");
+    }
+    for webhook in ["http://ada:%2F%23@localhost:1/a%40b", "http://localhost/a@b?to=c@d"] {
+        let output = template(&Processes::new(1), "ada=a", webhook).arg("--check-config").output().unwrap();
+        assert!(output.status.success(), "{webhook}: {output:?}");
     }
 }
 

@@ -26,6 +26,13 @@ assert.equal(await (await call([...failures, [200, "done"]], { method: "put", bo
 assert.equal(new Set(seen.map(it => it["idempotency-key"] + it["content-type"] + it.body)).size, 1);
 assert.match(seen[0]["idempotency-key"], /^\d+-\d+$/);
 
+for (const status of [200, 409]) {
+    const stop = new AbortController();
+    const response = await call([[status, "kept"]], { json: 1, signal: stop.signal });
+    stop.abort();
+    assert.deepEqual([response.status, response.headers.get("location"), await response.text()], [status, "/login", "kept"]);
+}
+
 assert.equal((await call([[503, NOT_DONE], [409]], { json: 1 })).status, 409);
 assert.equal((await call([[504], [404]])).status, 404);
 assert.equal(seen[0]["idempotency-key"], undefined);
