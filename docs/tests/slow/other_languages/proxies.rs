@@ -1,4 +1,4 @@
-//! Streams through proxies that compress their responses.
+//! Streams through proxies that compress their responses, and the routes that `haproxy.cfg` forwards.
 
 use std::{
     fs,
@@ -6,7 +6,14 @@ use std::{
     process::{Command, Stdio},
 };
 
-use raft_harness::{any_program::raftctl, http::read_until, ports, process::Process, wait_until};
+use raft_harness::{
+    Processes,
+    any_program::raftctl,
+    http::{read_until, send},
+    mock, ports,
+    process::Process,
+    wait_until,
+};
 
 use super::{TIMEOUT, template};
 
@@ -70,5 +77,33 @@ fn each_event_passes_a_proxy_with_compression() {
             raftctl(&nodes.address(1), &["write", "--login-file", &token, &request]).unwrap();
         }
         read_until(&mut events, &format!(r#""seat":"{program}""#));
+    }
+}
+
+#[test]
+#[ignore = "needs HAProxy"]
+fn the_shipped_proxy_forwards_no_route_of_operators_or_nodes_in_any_spelling() {
+    let (scratch, front, back) =
+        (Processes::new(1), ports::reserve().to_string(), mock::always("200 OK", ""));
+    let mut config = include_str!("../../../deploy/haproxy.cfg").replace("check 2s", "check 1m");
+    for (port, address) in (7000..).zip([&front, &back, &back, &back]) {
+        config = config.replace(&format!("127.0.0.1:{port}"), address);
+    }
+    fs::write(scratch.path("config"), config).unwrap();
+    let _proxy = Process::spawn(Command::new("haproxy").arg("-f").arg(scratch.path("config"))).unwrap();
+    wait_until(TIMEOUT, "the proxy", || TcpStream::connect(&front).is_ok());
+    let forwarded = "/ /readyz /rafting /rooms/raft/a%20b /metrics/own /raft/v1/write /raft/v1/query?a=% \
+                     /raft/v1/session /raft/v1/login /raft/v1/is-leader /raft/v1/shards/count \
+                     /raft/v1/shards/find /raft/v1/openapi.json";
+    let denied = "/raft /raft/ /raft/v1/backup /raft/v1/link /raft/v1/request /raft/v1/shards /metrics \
+                  /%6detrics /%72aft/v1/backup /raft%2Fv1/backup /raft/v1/%62ackup /RAFT/v1/backup \
+                  //raft/v1/backup /raft//v1/backup /./raft/v1/backup /a/%2e%2e/raft/v1/backup \
+                  /raft/v1/write/../backup /raft/v1/backup?/raft/v1/write /raft/v1/backup%zz \
+                  http://localhost/raft/v1/backup";
+    for (paths, status) in [(forwarded, "200"), (denied, "403")] {
+        for path in paths.split(' ') {
+            let response = send(&*front, &format!("GET {path}"), "host: localhost\r\n", "");
+            assert_eq!(&response[9..12], status, "{path}");
+        }
     }
 }
