@@ -26,22 +26,20 @@ async fn main() -> ExitCode {
         let user = users.get(headers.bearer()?).cloned();
         user.ok_or_else(|| Error::new(ErrorKind::Unauthenticated, "the key is unknown"))
     });
-    let raft =
-        builder.start_or_exit().await.with_login(login.with_origins(site).with_anonymous("GET", "/about"));
-    raft.serve(|app| {
-        app.route("/deposit/{amount}", web::post().to(deposit))
-            .route("/about", web::get().to(async || "A bank\n"));
-    })
-    .await
+    let raft = builder.start_or_exit().await;
+    raft.with_login(login.with_origins(site).with_anonymous("GET", "/about"))
+        .with_open_routes(|app| _ = app.route("/about", web::get().to(async || "A bank\n")))
+        .serve(|app| _ = app.route("/deposit/{amount}", web::post().to(deposit)))
+        .await
 }
 
 async fn deposit(
     raft: Service<Bank>,
-    user: Caller<String>,
+    Caller(user): Caller<String>,
     key: IdempotencyKey,
     amount: web::Path<u64>,
 ) -> Result<String, Error> {
-    let output = raft.write_once(key, &user.0, Command::Deposit(user.0.clone(), *amount)).await?;
+    let output = raft.write_once(key, &user, Command::Deposit(user.clone(), *amount)).await?;
     Ok(format!("{}\n", output.map_err(|reason| Error::new(ErrorKind::Conflict, reason))?))
 }
 // ANCHOR_END: program

@@ -11,7 +11,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 fn node(name: &str, directory: &Path, address: &str) -> Command {
     let mut command = Command::new(program(name));
     command.args(["--node-id=1", "--data=data", "--address", address, "--members", &format!("1={address}")]);
-    command.current_dir(directory);
+    command.arg("--insecure").current_dir(directory);
     command
 }
 

@@ -28,7 +28,7 @@ const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/tickets");
 
 fn start(nodes: &mut Processes, node: usize) {
     let mut command = Command::new(program("tickets"));
-    command.args(nodes.node_flags(node, 3));
+    command.args(nodes.node_flags(node, 3)).arg("--insecure");
     nodes.spawn(node, command).unwrap();
 }
 
@@ -54,7 +54,7 @@ fn start_template(nodes: &mut Processes, node: usize, flags: &[&str]) {
     command.args(nodes.node_flags(node, nodes.nodes().count())).args(flags);
     command.args(["--api-users=ada=ada-token,ada=new-token", "--webhook=stderr", "--deployment=test"]);
     let certs = nodes.path(&format!("certs/node-{node}"));
-    command.envs(certs.exists().then_some(("RAFT_CERTS", certs)));
+    command.arg(if certs.exists() { format!("--certs={}", certs.display()) } else { "--insecure".into() });
     nodes.spawn(node, command).unwrap();
 }
 

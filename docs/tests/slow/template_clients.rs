@@ -109,7 +109,7 @@ fn a_page_of_another_origin_follows_the_events_of_its_user() {
         format!("<!doctype html><script>{}</script>", include_str!("../../examples/tickets/follow.js"));
     let origin = format!("http://{}", mock::always("200 OK\r\ncontent-type: text/html", &page));
     let (mut nodes, browser) = (Processes::new(1), Browser::start());
-    start(&mut nodes, 1, &["--api-users=ada=ada,bob=bob", "--origins", &origin]);
+    start(&mut nodes, 1, &["--api-users=ada=ada,bob=bob", "--insecure", "--origins", &origin]);
     let address = nodes.address(1);
     raftctl(&address, &["health", "--wait", "1m"]).unwrap();
     for (user, seat) in [("bob", "B1"), ("ada", "A: \u{2028}1")] {

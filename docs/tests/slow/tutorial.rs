@@ -162,6 +162,24 @@ fn the_queue_of_chapter_4_gives_the_job_of_a_killed_worker_to_another_one() {
     check_session(program("tutorial-4"), &session_of(&read("docs/src/tutorial/workers.md")));
 }
 
+/// Each new job wakes all waiting workers, so some of them write again.
+#[test]
+fn the_handlers_of_chapter_4_apply_a_retry_with_a_key_once() {
+    let session = r#"$ dev_cluster
+$ post() { curl -sS -H "idempotency-key: $1" -d mail "localhost:7001$2"; }
+$ (for n in {1..3}; do post t$n /take/600 >job$n & done; for n in {1..4}; do post a$n /add; done >added; wait)
+$ sort job?
+1: mail
+2: mail
+3: mail
+$ post a1 /add
+1: mail
+$ for n in {1..3}; do post t$n /take/600 | cmp - job$n 2>&1; done; curl -sS localhost:7001/jobs
+4: mail
+"#;
+    check_session(program("tutorial-4"), session);
+}
+
 /// The test begins with the program of chapter 4, and continues with that of chapter 5.
 #[test]
 fn the_queue_of_chapter_5_is_upgraded_while_jobs_are_added() {

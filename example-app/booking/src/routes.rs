@@ -60,33 +60,33 @@ impl From<Refusal> for Error {
 
 async fn hold(
     State(raft): State<Raft>,
-    user: Caller<String>,
+    Caller(user): Caller<String>,
     key: IdempotencyKey,
     StrictJson(wanted): StrictJson<NewBooking>,
 ) -> Result<(StatusCode, Json<Booking>), Error> {
     check_room(&wanted.room)?;
     require(wanted.from < wanted.to, "`from` must be before `to`")?;
     require((1..=3600).contains(&wanted.hold_seconds), "a hold lasts 1 to 3600 seconds")?;
-    let booking = raft.write_once(key, &user.0, Command::Hold { customer: user.0.clone(), wanted }).await??;
+    let booking = raft.write_once(key, &user, Command::Hold { customer: user.clone(), wanted }).await??;
     Ok((StatusCode::CREATED, Json(booking)))
 }
 
 async fn pay(
     State(raft): State<Raft>,
-    user: Caller<String>,
+    Caller(user): Caller<String>,
     key: IdempotencyKey,
     Path(id): Path<u64>,
 ) -> Result<Json<Booking>, Error> {
-    Ok(Json(raft.write_once(key, &user.0, Command::Pay { customer: user.0.clone(), id }).await??))
+    Ok(Json(raft.write_once(key, &user, Command::Pay { customer: user.clone(), id }).await??))
 }
 
 async fn cancel(
     State(raft): State<Raft>,
-    user: Caller<String>,
+    Caller(user): Caller<String>,
     key: IdempotencyKey,
     Path(id): Path<u64>,
 ) -> Result<StatusCode, Error> {
-    raft.write_once(key, &user.0, Command::Cancel { customer: user.0.clone(), id }).await??;
+    raft.write_once(key, &user, Command::Cancel { customer: user.clone(), id }).await??;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -105,7 +105,7 @@ struct Page {
 
 async fn mine(
     State(raft): State<Raft>,
-    user: Caller<String>,
+    Caller(user): Caller<String>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page>, Error> {
     let (after, limit) = (paging.after.unwrap_or(0), paging.limit.unwrap_or(20));

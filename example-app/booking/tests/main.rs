@@ -21,6 +21,7 @@ fn start(count: usize) -> Processes {
             "--api-users=ada=ada-token,bob=bob-token",
             "--webhook=stderr",
             "--deployment=rooms-dev",
+            "--insecure",
         ]);
         command.args(nodes.node_flags(node, count).into_iter().filter(|flag| flag != "--join=false"));
         nodes.spawn(node, command).unwrap();
