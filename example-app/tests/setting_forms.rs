@@ -70,7 +70,9 @@ fn check_config_refuses_with_the_words_of_serve() {
     let mut cluster = Cluster::started(PROGRAM, 1);
     assert_eq!(run(&mut with_settings("check-config", &cluster)), (Some(0), String::new()));
     cluster.kill(1);
-    for flag in ["--address=0.0.0.0:0", "--cluster-id=2"] {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let tokens = format!("--tokens={}", file.path().display());
+    for flag in ["--address=0.0.0.0:0", "--cluster-id=2", &tokens] {
         let [check, serve] = ["check-config", "serve"].map(|it| run(with_settings(it, &cluster).arg(flag)));
         let (_, cause) = check.1.lines().last().unwrap().split_once(": ").unwrap();
         assert!(check.0 == Some(1) && serve.0 == Some(1) && serve.1.contains(cause), "{check:?} {serve:?}");

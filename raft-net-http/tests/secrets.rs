@@ -78,3 +78,16 @@ fn no_comment_space_or_variable_becomes_a_secret_and_no_problem_quotes_one() {
         assert!(read(text, Values::secrets).unwrap_err().contains(problem), "{text}");
     }
 }
+
+#[test]
+fn a_table_of_secrets_takes_no_name_of_a_setting() {
+    // The second one is a removed setting.
+    for name in ["keys", "client_routes"] {
+        let table = format!("keys = {{ ada = 'k', {name} = 'S3CRET' }}");
+        let problem = read(&table, Values::named_secrets).unwrap_err();
+        assert!(problem.contains(&format!("the setting {name}; move it above [keys]")), "{problem}");
+        assert!(!problem.contains("S3CRET"), "{problem}");
+        let list = read(&format!("keys = ['{name}=k']"), Values::named_secrets);
+        assert_eq!(list.unwrap(), [(name.to_owned(), "k".to_owned())]);
+    }
+}

@@ -186,6 +186,16 @@ fn the_check_finds_what_would_stop_the_start_and_creates_nothing() {
 }
 
 #[test]
+fn the_check_refuses_tokens_on_a_port_that_also_serves_the_nodes() {
+    let (tokens, data) = (tempfile::NamedTempFile::new().unwrap(), tempfile::tempdir().unwrap());
+    let paths = [("tokens", tokens.path().to_str().unwrap()), ("data", data.path().to_str().unwrap())];
+    let check = |flag| load(SMALLEST, &[], &[paths[0], paths[1], flag]).unwrap().check();
+    let error = check(("insecure", "false")).unwrap_err().to_string();
+    assert!(["tokens: ", "`certs`", "`peer_address`"].iter().all(|it| error.contains(it)), "{error}");
+    assert_eq!([("peer_address", "127.0.0.1:7101"), ("insecure", "true")].map(check), [Ok(()), Ok(())]);
+}
+
+#[test]
 fn a_wildcard_is_refused_only_among_the_members_of_a_new_cluster() {
     let flags = [("members", "1=0.0.0.0:7001"), ("client_addresses", "1=0.0.0.0:7001,2=:::7001")];
     let settings = load(SMALLEST, &[], &flags).unwrap();

@@ -4,7 +4,9 @@ use std::fs;
 
 use actix_web::{
     App, HttpResponse,
+    guard::Host,
     http::header::WWW_AUTHENTICATE,
+    middleware::NormalizePath,
     test::{TestRequest, call_service, init_service, read_body},
     web,
 };
@@ -132,6 +134,39 @@ async fn only_a_route_that_declares_it_is_public_and_a_refusal_names_the_role_of
     }
     for request in ["GET /raft/v1/link", "POST /raft/v1/request"] {
         assert_eq!(send(&tokens, request, None).await, (404, String::new()));
+    }
+}
+
+#[actix_web::test]
+async fn a_lower_role_that_a_guard_or_middleware_leads_to_a_private_route_gets_a_refusal() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let [viewer, client] = [CallerRole::Viewer, CallerRole::Client].map(|role| create(role).unwrap());
+    fs::write(&file, [&*viewer.1, &*client.1].join("\n")).unwrap();
+    let pages = || web::resource("/{page:.*}").get(async || "page");
+    let report = |path| web::resource(path).get(async || "report");
+    let api = web::scope("/api").service(report("/report")).service(for_viewers(pages()));
+    let app = App::new()
+        .wrap(RequestGuard::local().with_tokens(Tokens::load(&file).unwrap()))
+        .service(web::scope("/site").guard(Host("www.example")).service(for_everyone(pages())))
+        .service(report("/site/report"))
+        .service(api.wrap(NormalizePath::trim()));
+    let app = init_service(app).await;
+    for (host, path, token, status, text) in [
+        ("www.example", "/site/report", None, 200, "page"),
+        ("localhost", "/site/report", None, 401, "needs the role client"),
+        ("localhost", "/site/report", Some(&client.0), 200, "report"),
+        ("localhost", "/api/other/", Some(&viewer.0), 200, "page"),
+        ("localhost", "/api/report/", Some(&viewer.0), 403, "needs the role client"),
+        ("localhost", "/api/report/", Some(&client.0), 200, "report"),
+    ] {
+        let mut request = TestRequest::with_uri(path).insert_header(("host", host));
+        if let Some(token) = token {
+            request = request.insert_header(("authorization", format!("Bearer {token}")));
+        }
+        let response = call_service(&app, request.to_request()).await;
+        assert_eq!(response.status().as_u16(), status, "{host}{path}");
+        let body = String::from_utf8(read_body(response).await.into()).unwrap();
+        assert!(body.contains(text), "{host}{path}: {body}");
     }
 }
 

@@ -140,7 +140,8 @@ async fn deleting_a_token_from_the_file_drops_its_quiet_stream() {
             std::future::pending::<Result<String, String>>().await
         }))
     };
-    let node = Single::start(&[("tokens", file.path().to_str().unwrap())]).await;
+    let peers = crate::ports::reserve().to_string();
+    let node = Single::start(&[("tokens", file.path().to_str().unwrap()), ("peer_address", &peers)]).await;
     tokio::spawn(node.raft.clone().serve_axum(Router::new().route("/", get(events))));
     let mut stream = connect(&node.address);
     stream.write_all(head("GET /", &[&format!("authorization: Bearer {token}")]).as_bytes()).unwrap();

@@ -2,8 +2,11 @@
 
 mod clients;
 mod pages;
+mod random_routers;
 mod routes;
+mod starts;
 mod wallets;
+mod wrong_guesses;
 
 use std::{
     convert::Infallible,
@@ -72,8 +75,8 @@ fn login(has_expired: Arc<AtomicBool>) -> Login {
         .with_origins(["https://app.example"])
 }
 
-async fn me(user: Caller<User>) -> String {
-    user.name.clone()
+async fn me(Caller(user): Caller<User>) -> String {
+    user.name
 }
 
 async fn fail() -> &'static str {
@@ -97,18 +100,24 @@ impl HttpServiceFactory for Files {
     }
 }
 
+fn open_routes(app: &mut web::ServiceConfig) {
+    app.service(
+        web::scope("/api").service(web::resource("/rooms/{id}").get(async || "room").head(async || "")),
+    )
+    .service(Files("/assets"))
+    .service(for_everyone(web::resource("/health").get(async || "health")))
+    .service(for_viewers(web::resource("/report").get(async || "report")))
+    .service(RequestGuard::local().operator_route(web::resource("/reset").post(async || "reset")));
+}
+
 fn actix_routes(app: &mut web::ServiceConfig) {
     let rooms = web::scope("/api")
         .service(web::resource("/rooms/mine").get(async || "mine"))
-        .service(web::resource("/rooms/{id}").get(async || "room").head(async || "").post(async || "booked"));
+        .service(web::resource("/rooms/{id}").post(async || "booked"));
     app.service(rooms)
-        .service(Files("/assets"))
-        .service(for_everyone(web::resource("/health").get(async || "health")))
         .route("/me", web::get().to(me))
         .route("/fail", web::get().to(fail))
         .route("/ticks", web::get().to(async || HttpResponse::Ok().streaming(ticks())))
-        .service(for_viewers(web::resource("/report").get(async || "report")))
-        .service(RequestGuard::local().operator_route(web::resource("/reset").post(async || "reset")))
         .default_service(web::to(async || "fallback"));
 }
 
@@ -137,7 +146,7 @@ async fn serve(
             let raft = $builder.settings(settings).start().await?.with_openapi_for::<Deposit, Balance>();
             let raft = raft.with_write_requests(command_of).with_query_requests(query_of).with_login(login);
             match framework {
-                Framework::Actix => tokio::spawn(raft.serve(actix_routes)),
+                Framework::Actix => tokio::spawn(raft.with_open_routes(open_routes).serve(actix_routes)),
                 Framework::Axum => tokio::spawn(raft.serve_axum(router())),
             }
         }};

@@ -183,7 +183,8 @@ async fn with_tls_and_tokens_only_the_public_routes_need_no_credentials() {
 async fn an_own_client_api_and_a_guarded_route_stay_protected_below_a_public_prefix() {
     let directory = tempfile::tempdir().unwrap();
     let (tokens, operator) = token_file(directory.path(), CallerRole::Operator);
-    let node = Single::start(&[("tokens", &tokens)]).await;
+    let peers = crate::ports::reserve().to_string();
+    let node = Single::start(&[("tokens", &tokens), ("peer_address", &peers)]).await;
     let raft = node.raft.clone().with_public_routes("/").with_client_api(|app| {
         app.route("/v3/{key}", web::post().to(async || "own API")).default_service(web::to(async || "own"));
     });

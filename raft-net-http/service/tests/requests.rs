@@ -41,12 +41,12 @@ fn serve(framework: Framework, raft: Service<Counters>) {
         .route("/hold", routing::post(hold))
         .route("/open", routing::post(hold))
         .route("/taken", routing::post(taken));
+    let open = |app: &mut web::ServiceConfig| _ = app.route("/open", web::post().to(hold));
     match framework {
         Framework::Axum => tokio::spawn(raft.clone().serve_axum(router.with_state(raft))),
-        Framework::Actix => tokio::spawn(raft.serve(|app| {
+        Framework::Actix => tokio::spawn(raft.with_open_routes(open).serve(|app| {
             app.route("/once", web::post().to(once))
                 .route("/hold", web::post().to(hold))
-                .route("/open", web::post().to(hold))
                 .route("/taken", web::post().to(taken));
         })),
     };

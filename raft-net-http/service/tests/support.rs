@@ -70,7 +70,10 @@ pub(crate) fn try_settings(data: &Path, flags: &[(&str, &str)]) -> Result<Settin
     let defaults = [("node_id", "1"), ("address", &address), ("members", &members), ("data", &data)];
     let patient = [("request_timeout_ms", "60000")];
     let creates_cluster = flags.iter().all(|(name, _)| *name != "join");
-    let flags = defaults.iter().chain(&patient).chain(flags);
+    // Without credentials for operators, a node with a login or public routes needs `insecure`.
+    let has_credentials = flags.iter().any(|(name, _)| ["certs", "tokens"].contains(name));
+    let insecure = (!has_credentials).then_some(("insecure", "true"));
+    let flags = defaults.iter().chain(&patient).chain(&insecure).chain(flags);
     let flags = flags.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     let mut values = Sources { flags, ..Sources::default() }.read(DEFINITIONS).unwrap();
     let mut settings = Settings::read(&mut values);

@@ -61,8 +61,10 @@ async fn a_second_command_of_one_request_fails() {
         let both = tokio::join!(raft.write_in(session, add("d", 1)), raft.write_in(session, add("e", 1)));
         Ok((both.0? + both.1?).to_string())
     }
-    let routes = |app: &mut web::ServiceConfig| {
+    let spawned = async |raft, session| tokio::spawn(numbered(raft, session)).await.unwrap();
+    let routes = move |app: &mut web::ServiceConfig| {
         app.route("/keyed", web::post().to(keyed)).route("/numbered", web::post().to(numbered));
+        app.route("/spawned", web::post().to(spawned));
     };
     let node = Single::start(&[]).await;
     serving(node.raft.clone().with_public_routes("/"), routes, |address| {
@@ -76,7 +78,9 @@ async fn a_second_command_of_one_request_fails() {
         }
         await_notice(address, "write_is_repeated");
         await_notice(address, "sessions_are_shared");
-        assert_eq!(post(address, "/numbered", &["idempotency-key: k"], "").body, "3");
+        let refusal = post(address, "/numbered", &["idempotency-key: k"], "");
+        assert!(refusal.status == 400 && refusal.body.contains("have no owner"), "{refusal:?}");
+        assert_eq!(post(address, "/spawned", &["idempotency-key: k"], "").body, "3");
         await_notice(address, "key_is_ignored");
     })
     .await;
