@@ -32,6 +32,9 @@ pub(crate) const PLANTED_BUG: &str = "the planted bug";
 /// The key of the text that the torture erases. Its queries and events have that text instead of a count.
 pub(crate) const NOTE_KEY: &str = "note";
 
+/// The route whose handler passes its command to a plain `write`.
+pub(crate) const PLAIN_WRITE: &str = "/write";
+
 const SHARDS: u32 = 4;
 pub(crate) const DATA_GROUPS: u32 = 2;
 
@@ -129,9 +132,14 @@ async fn serve_one_group<S: 'static, M: Queries<Command = Command, Output = Valu
     if let Some(login) = login() {
         raft = raft.with_login(login).with_write_requests(unchanged).with_query_requests(unchanged);
     }
+    let write = |raft: Service<S, M>, command: web::Json<Command>| async move {
+        raft.write(command.0).await.map(web::Json)
+    };
     raft.with_client_routes()
         .with_queries()
-        .serve(move |app| _ = app.route("/events/{key}", web::get().to(events)))
+        .serve(move |app| {
+            app.route("/events/{key}", web::get().to(events)).route(PLAIN_WRITE, web::post().to(write));
+        })
         .await
 }
 
@@ -146,7 +154,14 @@ async fn serve_shards() -> ExitCode {
     if let Some(login) = login() {
         raft = raft.with_login(login).with_write_requests(unchanged).with_query_requests(unchanged);
     }
-    raft.with_client_routes().serve(move |app| _ = app.route("/events/{key}", web::get().to(events))).await
+    let write = async |raft: ShardedService<Memory>, command: web::Json<Command>| {
+        raft.write(command.0).await.map(web::Json)
+    };
+    raft.with_client_routes()
+        .serve(move |app| {
+            app.route("/events/{key}", web::get().to(events)).route(PLAIN_WRITE, web::post().to(write));
+        })
+        .await
 }
 
 /// A token is `USER.NUMBER`. All requests without one belong to one user.

@@ -14,13 +14,14 @@ use crate::{
 
 /// A write with an idempotency key or the first one of a session, and its output.
 pub(crate) struct Acknowledged {
+    route: &'static str,
     command: Value,
     headers: Vec<(&'static str, String)>,
     count: Value,
 }
 
 impl Torture {
-    pub(crate) fn write_to_repeat(&mut self, has_key: bool) -> Result<Acknowledged> {
+    pub(crate) fn write_to_repeat(&mut self, route: &'static str, has_key: bool) -> Result<Acknowledged> {
         let key = random_key();
         let command = json!(Command::Increment { key: key.to_owned() });
         let headers = match has_key {
@@ -29,9 +30,9 @@ impl Torture {
         };
         let before = self.load.ledger().counter(key).seen;
         self.load.ledger().counter(key).sent += 1;
-        let count = self.post("write", &headers, &command)?;
+        let count = self.post(route, &headers, &command)?;
         self.load.ledger().incremented(key, before, count.as_u64().ok_or("the output is no count")?);
-        Ok(Acknowledged { command, headers, count })
+        Ok(Acknowledged { route, command, headers, count })
     }
 
     /// Returns the headers for the first write. A caller with a login gets a key instead.
@@ -50,8 +51,8 @@ impl Torture {
         Ok(headers)
     }
 
-    pub(crate) fn repeat(&mut self, Acknowledged { command, headers, count }: Acknowledged) -> Result {
-        match self.post("write", &headers, &command)? {
+    pub(crate) fn repeat(&mut self, Acknowledged { route, command, headers, count }: Acknowledged) -> Result {
+        match self.post(route, &headers, &command)? {
             again if again == count => Ok(()),
             again => Err(format!("exactly once: a write has returned {count}, and its retry {again}").into()),
         }
@@ -61,7 +62,8 @@ impl Torture {
         self.wait("availability: a request that can be repeated", |it| it.post_once(1, route, headers, body))
     }
 
-    /// After an error status, the error is the body of the response.
+    /// A route without a leading slash belongs to the framework. After an error status, the error is the body
+    /// of the response.
     pub(crate) fn post_once(
         &self,
         node: usize,
@@ -69,7 +71,8 @@ impl Torture {
         headers: &[(&str, String)],
         body: &Value,
     ) -> Result<Value> {
-        let url = format!("http://{}/raft/v1/{route}", self.cluster.processes.address(node));
+        let prefix = if route.starts_with('/') { "" } else { "/raft/v1/" };
+        let url = format!("http://{}{prefix}{route}", self.cluster.processes.address(node));
         let request = agent(Duration::from_secs(10)).post(url).content_type("application/json");
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
         let mut response = request.send(body.to_string())?;

@@ -16,7 +16,7 @@ use raft_harness::{network::Network, small_disk::SmallDisk};
 
 use crate::{
     Result,
-    app::{DATA_GROUPS, Form, PLANTED_BUG},
+    app::{DATA_GROUPS, Form, PLAIN_WRITE, PLANTED_BUG},
     cluster::{Cluster, NODES, VOTERS},
     faults::Fault,
     ledger::Counter,
@@ -133,7 +133,11 @@ impl Torture {
                 node = node % NODES + 1;
             }
             println!("{:>5} s: {fault:?}, node {node}", began.elapsed().as_secs());
-            let writes = [self.write_to_repeat(true)?, self.write_to_repeat(false)?];
+            let writes = [
+                self.write_to_repeat("write", true)?,
+                self.write_to_repeat("write", false)?,
+                self.write_to_repeat(PLAIN_WRITE, true)?,
+            ];
             self.cause(fault, node)?;
             self.await_health(NODES)?;
             writes.into_iter().try_for_each(|write| self.repeat(write))?;

@@ -69,6 +69,7 @@ impl Program {
                 .args(["serve-sharded", "--log", "warn", "--groups", &groups.to_string()])
                 .env("RAFT_JOIN", "false"),
             Program::Booking(_) => command.args([
+                "--insecure",
                 "--webhook",
                 "stderr",
                 "--deployment",
