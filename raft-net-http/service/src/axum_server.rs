@@ -96,7 +96,7 @@ fn patterns_of(router: &Router) -> FindPattern {
             Probed::Route(None) if path.matches('/').count() <= SEGMENTS_MAX => {
                 // With its slash, the prefix has a pattern. Any other result is deeper, or no plain prefix.
                 let prefix = path.rmatch_indices('/').find_map(|(end, _)| match probe(&path[..=end])? {
-                    Probed::Route(pattern) => Some(pattern?.as_str().to_owned()),
+                    Probed::Route(pattern) => Some(pattern?.as_str().strip_suffix('/')?.to_owned()),
                     _ => None,
                 });
                 prefix.map_or(Reached::Nested, Reached::Service)

@@ -16,7 +16,7 @@ pub struct Anonymous {
 pub enum Reached {
     /// A route with this pattern. In actix-web, this is also the prefix of a service.
     Route(String),
-    /// A service below this prefix, which counts as one handler. axum's own fallback has `""`.
+    /// A service below this prefix, without its last slash. It counts as one handler. axum's own fallback has `""`.
     Service(String),
     /// A service or a fallback whose prefix is unknown.
     Nested,
@@ -53,7 +53,7 @@ impl Anonymous {
         let is_named: bool = match reached {
             Reached::Route(route) if *route == self.pattern => has_raw || has_decoded,
             Reached::Route(prefix) | Reached::Service(prefix) => {
-                let rest: Option<&str> = self.pattern.strip_prefix(prefix.trim_end_matches('/'));
+                let rest: Option<&str> = self.pattern.strip_prefix(prefix.as_str());
                 is_plain && has_raw && has_decoded && rest.is_some_and(|it| it.starts_with('/'))
             }
             Reached::Nested => self.pattern == raw,

@@ -70,11 +70,14 @@ pub struct LoginGate {
 /// An extension with the decision of [`LoginGate::covers`], which several layers need.
 struct IsCovered(bool);
 
+/// An extension of a request for a route of the framework that the login covers. Middleware of the
+/// application can rewrite the path, so a later guard must not judge by that.
+struct IsAdmitted;
+
 impl LoginGate {
     /// Returns whether a request has reached a route of the framework through the login.
     pub(super) fn has_admitted(request: &HttpRequest) -> bool {
-        matches!(request.extensions().get(), Some(IsCovered(true)))
-            && is_reserved(request.match_info().as_str())
+        request.extensions().contains::<IsAdmitted>()
     }
 
     pub(super) fn covers(&self, request: &HttpRequest) -> bool {
@@ -96,6 +99,9 @@ impl LoginGate {
                 is_covered
             }
         };
+        if is_covered && is_reserved(request.match_info().as_str()) {
+            request.extensions_mut().insert(IsAdmitted);
+        }
         request.extensions_mut().insert(IsCovered(is_covered));
         is_covered
     }

@@ -82,7 +82,7 @@ fn any_path(pattern: &str) -> String {
 pub(super) fn name_of_route(request: &HttpRequest) -> Option<&str> {
     let path: &str = request.match_info().as_str();
     match request.app_data::<Apart>() {
-        Some(_) if !is_reserved(path) => OpenRoute::of(request)?.name,
+        Some(_) if !is_reserved(path) || path.starts_with(LISTED) => OpenRoute::of(request)?.name,
         _ => request.resource_map().match_name(path),
     }
 }
