@@ -1,5 +1,7 @@
 //! A till with idempotency keys and two outboxes, in each form of state.
 
+mod bank;
+mod handlers;
 mod keys;
 mod machine;
 mod outboxes;
