@@ -8,9 +8,9 @@ declare -A releases=(
 baseline=0.1.6
 before_baseline=0.1.5
 # The programs of each release that the upgrade tests run.
-declare -A released_programs=([0.1.5]="example-app raftctl" [0.1.6]="example-app raftctl test-app")
+declare -A released_programs=([0.1.5]="example-app raftctl" [0.1.6]="example-app raftctl test-app vouchers")
 # The cached programs. Older checkouts share the cache, so a new layout needs a new name.
-released=$cache/releases-v3
+released=$cache/releases-v4
 old_separate_workspaces=(docs/sqlite example-app/composed)
 
 # unpack_release VERSION DIRECTORY [PATHS...]
@@ -26,6 +26,9 @@ unpack_release() {
 build_release() {
     local source=$scratch/source-$1 program
     unpack_release "$1" "$source"
+    # No program of the baseline shares a scope of keys between the users of a login.
+    [ "$1" != "$baseline" ] ||
+        install -D -m 644 -t "$source/example-app/src/bin" example-app/tests/operations/upgrade/vouchers.rs
     cargo_once build --quiet --locked --workspace --manifest-path "$source/Cargo.toml" \
         $(printf -- '--bin %s ' ${released_programs[$1]})
     for program in ${released_programs[$1]}; do
@@ -51,6 +54,12 @@ step_upgrade() {
 # follow_changelog DIRECTORY: applies the upgrade steps of CHANGELOG.md to the programs of the baseline.
 follow_changelog() {
     find "$1" -type f -name '*.rs' -exec sed -i -e 's/\.defaults(Defaults::V2)//' -e 's/\bDefaults, //' {} +
+    # An anonymous route moves to the open routes.
+    local about='.route("/about", web::get().to(async || "A bank\\n"))'
+    sed -i -e 's/^ *\.route("\/about".*/;/' -e "s#raft\.serve(#raft.with_open_routes(|app| _ = app$about).serve(#" \
+        "$1/docs/examples/bank_public.rs"
+    # These tests start processes with a login and without TLS.
+    sed -i 's/"--webhook=stderr",/& "--insecure",/' "$1/example-app/booking/tests/main.rs"
 }
 
 # create_old_workspace DIRECTORY: this workspace, with the book and the example services of the baseline.

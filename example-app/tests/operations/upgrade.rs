@@ -2,8 +2,10 @@
 //! directory with a subdirectory for each release.
 
 mod gate;
+mod keys;
 mod load;
 mod rolling;
+mod vouchers;
 
 use std::{
     env,
