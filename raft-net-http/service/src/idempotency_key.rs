@@ -34,6 +34,8 @@ pub struct IdempotencyKey {
     content: Option<u64>,
     /// The id of the login, if one has run.
     caller: Option<Arc<[u8]>>,
+    /// The plain writes that middleware has submitted with this key, in the scope of that caller.
+    earlier_writes: u64,
     /// The writes of the request, by user.
     writes: Arc<FirstWrites>,
 }
@@ -47,9 +49,10 @@ impl IdempotencyKey {
         caller: Option<&LoggedIn>,
     ) -> Result<IdempotencyKey, Error> {
         let header = header.ok_or_else(KeyHeader::missing)?;
-        RequestKey::current().inspect(|key| key.is_extracted.store(true, Ordering::Relaxed));
+        let key = RequestKey::current().inspect(|key| key.is_extracted.store(true, Ordering::Relaxed));
+        let earlier_writes: u64 = key.and_then(|key| key.writes.try_lock().ok().map(|it| *it)).unwrap_or(0);
         let (route, caller) = (fingerprint(&route)? as u32, caller.map(|it| it.id.clone()));
-        Ok(IdempotencyKey { header, route, body, content: None, caller, writes })
+        Ok(IdempotencyKey { header, route, body, content: None, caller, earlier_writes, writes })
     }
 
     /// Returns the key, without quotes.
@@ -98,7 +101,8 @@ impl IdempotencyKey {
         // Callers can share a scope, and so a key. Its id must stay, or a retry across an upgrade counts twice.
         let caller = self.caller.as_deref().filter(|caller| *caller != user);
         let [high, low] = halves.map(|half| caller.map_or(half, |caller| for_user(half, caller)));
-        self.header.request(Some(user), u64::from(high) << 32 | u64::from(low))
+        let number: u64 = if caller.is_none() && self.caller.is_some() { self.earlier_writes } else { 0 };
+        self.header.numbered(number).request(Some(user), u64::from(high) << 32 | u64::from(low))
     }
 }
 

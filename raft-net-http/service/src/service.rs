@@ -94,9 +94,11 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// Submits a command, and returns its output once it is committed and applied. Every node accepts writes.
     ///
     /// If the handler's request has an `Idempotency-Key`, a retry gets the first output of each write. The
-    /// retry must submit the same commands in the same order, so the writes of such a request take turns. For
-    /// a command with a date or a random id, use [`Service::write_once`]. Also use it in a spawned task and
-    /// in your own server, where this method sees no key.
+    /// retry must submit the same commands in the same order, so the writes of such a request take turns, and
+    /// one that you stop polling blocks the next.
+    ///
+    /// For a command with a date or a random id, use [`Service::write_once`]. Also use it in a spawned task,
+    /// in a response stream and in your own server, where this method sees no key.
     ///
     /// # Errors
     ///

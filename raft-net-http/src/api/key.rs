@@ -70,8 +70,8 @@ impl KeyHeader {
 
     /// Returns the key of the write with this number in one request. No client can send it, unless the number
     /// is 0.
-    pub fn numbered(self, number: u64) -> KeyHeader {
-        if number == 0 { self } else { KeyHeader(format!("{}\0{number}", self.0)) }
+    pub fn numbered(&self, number: u64) -> KeyHeader {
+        if number == 0 { self.clone() } else { KeyHeader(format!("{}\0{number}", self.0)) }
     }
 
     /// Returns the error for a request that needs a key.
