@@ -8,6 +8,7 @@ use std::sync::{
 use futures_util::future::join;
 use raft_service::{
     Caller, Error, ErrorKind, IdempotencyKey, Login, StrictJson,
+    actix_web::{FromRequest, HttpRequest},
     axum::{Router, routing},
     web,
 };
@@ -104,6 +105,13 @@ impl Handlers {
         tokio::spawn(async move { raft.write(&account, change).await }).await.unwrap()
     }
 
+    /// Writes before it extracts the key, as middleware would.
+    async fn audited(self, request: HttpRequest, order: StrictJson<Order>) -> Result<String, Error> {
+        let audit = self.raft.write("audit", Deposit(10)).await?;
+        let key = IdempotencyKey::extract(&request).await?;
+        Ok(format!("{audit} {}", self.dated(key, "ada".to_owned(), order.0).await?))
+    }
+
     /// The date is random, so the command of each attempt differs.
     async fn dated(self, key: IdempotencyKey, scope: String, order: Order) -> Result<String, Error> {
         self.raft.write_once(key, &scope, (order.account, Dated(fastrand::u64(..)))).await
@@ -140,13 +148,15 @@ impl Node {
             .route("/extracts", routing::post(extracts.clone()))
             .route("/own", routing::post(own.clone()))
             .route("/shared", routing::post(shared.clone()));
-        let anonymous = plain.clone();
+        let (anonymous, audited) = (plain.clone(), handlers.clone());
+        let audited = move |request, order| audited.clone().audited(request, order);
         let open =
             move |app: &mut web::ServiceConfig| _ = app.route("/open", web::post().to(anonymous.clone()));
         let private = move |app: &mut web::ServiceConfig| {
             app.route("/plain", web::post().to(plain.clone()))
                 .route("/extracts", web::post().to(extracts.clone()))
                 .route("/own", web::post().to(own.clone()))
+                .route("/audited", web::post().to(audited.clone()))
                 .route("/shared", web::post().to(shared.clone()));
         };
 
@@ -233,6 +243,12 @@ async fn a_plain_write_uses_the_keys_of_its_user() {
     for form in FORMS {
         Node::start(form, true).await.check_and_stop(&requests).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn write_once_follows_the_plain_write_of_a_middleware() {
+    let request = ["/audited", "ada", "a", r#"{"account":"tea","count":1}"#, "10 1"];
+    Node::start(Form::Memory, true).await.check_and_stop(&[request; 2]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
