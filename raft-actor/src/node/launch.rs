@@ -121,7 +121,7 @@ impl Parts {
         let reservation = self.groups.clone().map(|groups| groups.reserve(self.group)).transpose()?;
         let mut storage = self.storage.take().ok_or(StartError::Missing { part: "storage" })?;
         let transport = self.probe_parts(&mut *storage)?;
-        let &MachineType { is_witness, application_part, .. } = state_machine.machine_type();
+        let &MachineType { is_witness, application_part, needs_creation, .. } = state_machine.machine_type();
         let runtime = self.runtime.take().map_or_else(default_runtime, Ok)?;
         let (snapshots, repairs) = (self.snapshots.clone(), self.config.self_repair);
         let cluster = self.existing_cluster(&transport, &runtime);
@@ -173,7 +173,7 @@ impl Parts {
             raft = raft.with_applied(contained.last.index);
         }
         raft = raft.with_unix_time(runtime.unix_time()).with_last_applied(recovered.applied);
-        raft = raft.with_handover(&handover).with_first_snapshot(application_part);
+        raft = raft.with_handover(&handover).with_first_snapshot(application_part, needs_creation);
         raft = raft.with_archive(config.archives_log() && reservation.is_none() && !is_witness);
         check_role(raft.membership(), id, is_witness)?;
         self.log_start(&raft, has_lost_state);

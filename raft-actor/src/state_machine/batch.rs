@@ -152,6 +152,13 @@ pub trait BatchStateMachine: Sized + Send + 'static {
         Some(command)
     }
 
+    /// Returns whether a command has no effect until another one has created the state.
+    #[doc(hidden)]
+    fn needs_creation(command: &[u8]) -> bool {
+        let _ = command;
+        false
+    }
+
     /// Returns whether this is a command of the framework.
     #[doc(hidden)]
     fn is_built_in(command: &[u8]) -> bool {

@@ -24,6 +24,7 @@ pub(crate) struct MachineType {
     /// Decodes a command, and returns the version that introduced it.
     pub(crate) since: fn(&Bytes) -> Result<u32, StateMachineError>,
     pub(crate) application_part: fn(&[u8]) -> Option<&[u8]>,
+    pub(crate) needs_creation: fn(&[u8]) -> bool,
     pub(crate) is_built_in: fn(&[u8]) -> bool,
     pub(crate) decodes_first_layout: fn(&Bytes) -> bool,
     pub(crate) check_snapshot: CheckSnapshot,
@@ -54,6 +55,7 @@ impl MachineType {
                 check_command: |command| panic_as_error(|| S::decode_command(command).map(drop)),
                 since: |command| panic_as_error(|| Ok(S::since(&S::decode_command(command)?))),
                 application_part: S::application_part,
+                needs_creation: S::needs_creation,
                 is_built_in: S::is_built_in,
                 #[allow(deprecated, reason = "old releases need these members")]
                 decodes_first_layout: |command| S::decode_first_layout(command).is_ok(),

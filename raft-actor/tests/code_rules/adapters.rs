@@ -48,6 +48,8 @@ const DEFAULTS: &[(&str, &str, &str)] = &[
      "sessions and their clients call them on the state machine inside"),
     ("any_machine::Decoder shard::SingleEntry state_machine::MonitoredCommands", "acknowledgement",
      "only sessions decode an acknowledgement"),
+    ("M Sessions StoreMachine DurableMachine Observed MonitoredStateMachine", "needs_creation",
+     "only a data group starts without its state"),
     ("Shards", "change_feed outbox_view outbox_names named_outbox", "readers ask each shard"),
 
     // Old releases.

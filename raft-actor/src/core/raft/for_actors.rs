@@ -28,7 +28,7 @@ forward! {
     pub(crate) fn with_unix_time(self, unix_time: Duration) -> Raft;
     pub(crate) fn with_last_applied(self, record: LogId) -> Raft;
     pub(crate) fn with_handover(self, handover: &[u8]) -> Raft;
-    pub(crate) fn with_first_snapshot(self, part: ApplicationPart) -> Raft;
+    pub(crate) fn with_first_snapshot(self, part: ApplicationPart, needs_creation: fn(&[u8]) -> bool) -> Raft;
     pub(crate) fn with_archive(self, has_archive: bool) -> Raft;
 }
 

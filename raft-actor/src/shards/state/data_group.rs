@@ -546,6 +546,11 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
         Sessions::<S>::application_part(write_in(command)?)
     }
 
+    /// A write can reach the log before its shard exists. A snapshot at that entry would lack the shard.
+    fn needs_creation(command: &[u8]) -> bool {
+        write_in(command).is_some()
+    }
+
     fn is_built_in(command: &[u8]) -> bool {
         write_in(command).is_some_and(Sessions::<S>::is_built_in)
     }

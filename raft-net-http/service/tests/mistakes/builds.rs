@@ -129,8 +129,7 @@ async fn another_initial_state_of_the_shards_is_reported() {
     let settings = settings(data.path(), &[]);
     let builder = ShardedService::<Shop<2>>::builder().shards(2).initial_groups(1);
     let raft = builder.settings(settings.clone()).start().await.unwrap();
-    // A write that reaches the log before its shard exists causes a snapshot without that shard.
-    raft.query(()).await.unwrap();
+    // This write can reach the log before its shard exists.
     raft.write(true).await.unwrap();
     for (_, group) in raft.groups().nodes() {
         await_compaction(&*group).await;

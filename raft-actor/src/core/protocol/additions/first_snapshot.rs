@@ -22,21 +22,26 @@ pub(super) enum FirstSnapshot {
     #[default]
     Off,
     Unneeded,
-    AwaitsCommand(ApplicationPart),
+    AwaitsCommand(ApplicationPart, fn(&[u8]) -> bool),
     /// The first command waits for the snapshot, at most until this time.
     Due(Time),
 }
 
 impl Protocol {
-    /// Call this once the core knows what the state contains.
-    pub(crate) fn with_first_snapshot(mut self, part: ApplicationPart) -> Protocol {
+    /// Call this once the core knows what the state contains. `needs_creation` recognizes a command that has
+    /// no effect until another one has created the state.
+    pub(crate) fn with_first_snapshot(
+        mut self,
+        part: ApplicationPart,
+        needs_creation: fn(&[u8]) -> bool,
+    ) -> Protocol {
         self.first_snapshot = match self.snapshots.enabled {
             false => FirstSnapshot::Unneeded,
             // A database has applied its commands in an earlier run.
             true if self.dispatched_index.0 > 0 && !self.log.has_only_elections() => {
                 FirstSnapshot::Due(Time(0))
             }
-            true => FirstSnapshot::AwaitsCommand(part),
+            true => FirstSnapshot::AwaitsCommand(part, needs_creation),
         };
         self
     }
@@ -44,9 +49,11 @@ impl Protocol {
     /// If the next entries contain the first command, returns how many of them precede the snapshot. A
     /// command of the framework does, because the first one of a data group creates its shards.
     pub(super) fn count_before_first_snapshot(&mut self, entries: &[Entry]) -> Option<usize> {
-        let FirstSnapshot::AwaitsCommand(part) = self.first_snapshot else { return None };
+        let FirstSnapshot::AwaitsCommand(part, needs_creation) = self.first_snapshot else { return None };
         for (position, entry) in entries.iter().enumerate() {
-            if let Payload::Command(command) = &entry.payload {
+            if let Payload::Command(command) = &entry.payload
+                && (self.snapshots.latest.is_some() || !needs_creation(command))
+            {
                 self.first_snapshot = FirstSnapshot::Due(self.now.after(self.config.request_timeout / 4));
                 return Some(position + usize::from(part(command).is_none()));
             }
