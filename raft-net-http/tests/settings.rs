@@ -64,7 +64,7 @@ fn a_removed_setting_is_refused_in_every_source_unless_it_changes_nothing() {
                     Ok(settings) => assert!(value == today && settings.raft == Config::default(), "{name}"),
                     Err(error) => {
                         assert!(value != today && error.problems.len() == 1, "{error}");
-                        assert!(error.problems[0].starts_with(&format!("{name} is always {today}")));
+                        assert!(error.problems[0].starts_with(&format!("the setting {name} is gone")));
                     }
                 }
             }

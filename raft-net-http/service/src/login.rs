@@ -84,6 +84,8 @@ impl Login {
     ///
     /// A file server, another nested service or axum's fallback counts as one handler. A whole path opens
     /// only itself there. A wildcard below its prefix, such as `/assets/{*file}`, opens all that it matches.
+    /// No wildcard opens the fallback of a nested axum router, so use `nest_service`. No pattern opens a
+    /// default service of actix-web, so use a resource with a wildcard.
     ///
     /// # Panics
     ///

@@ -44,7 +44,7 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// Adds the actix-web routes that need less than the login or the role `client`: those that
     /// [`Login::with_anonymous`] lists, and those from `for_everyone`, `for_viewers` and `operator_route` in
     /// [`raft_net_http::guard`]. A request without the login or the role never reaches the routes of
-    /// [`Service::serve`]. So add no private route here.
+    /// [`Service::serve`]. So add only the open methods of a route here.
     ///
     /// If both kinds match a path, the more specific pattern wins: a private `/rooms/mine` beside an open
     /// `/rooms/{id}`. As always in actix-web, add such a route before the patterns that match it too.

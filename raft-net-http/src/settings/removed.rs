@@ -13,7 +13,7 @@ const REMOVED: [(&str, bool, &str); 7] = [
     ),
     ("fair_key_limits", true, "to limit keys, set idempotency_keys_max and idempotency_user_keys_max"),
     ("feed_history", true, "each id of a feed names its cluster, so let readers pass ids on unparsed"),
-    ("initial_snapshot", true, "each node keeps its initial state in a snapshot, so save a backup first"),
+    ("initial_snapshot", true, "each node keeps its initial state in a snapshot"),
     ("packed_keys", true, "the store always packs its keys, and converts them by itself"),
     ("uniform_json", true, "all routes accept the same JSON, so middleware must refuse what it can't read"),
     ("voters_return", true, "a voter that returns gets its place back, so remove a node to retire it"),
@@ -33,8 +33,10 @@ pub(super) fn known_names(definitions: &[Definition]) -> impl Iterator<Item = &'
 /// Returns `None` for the name of no removed setting. This is public only for `raft-service`.
 pub fn judge_removed_setting(name: &str, value: &str) -> Option<Result<String, String>> {
     let (_, today, step) = REMOVED.into_iter().find(|it| it.0 == name)?;
-    Some(match parse_bool(value) {
-        Ok(value) if value == today => Ok(format!("warning: {name} is always {today}; remove the setting")),
-        _ => Err(format!("{name} is always {today}; remove the setting, and note that {step}")),
+    let text: String = format!("the setting {name} is gone; remove it, and note that {step}");
+    Some(if parse_bool(value).is_ok_and(|it| it == today) {
+        Ok(format!("warning: {text}"))
+    } else {
+        Err(text)
     })
 }

@@ -93,7 +93,7 @@ fn the_shipped_proxy_forwards_no_route_of_operators_or_nodes_in_any_spelling() {
     let _proxy = Process::spawn(Command::new("haproxy").arg("-f").arg(scratch.path("config"))).unwrap();
     wait_until(TIMEOUT, "the proxy", || TcpStream::connect(&front).is_ok());
     let forwarded = "/ /readyz /rafting /rooms/raft/a%20b /metrics/own /raft/v1/write /raft/v1/query?a=% \
-                     /raft/v1/session /raft/v1/login /raft/v1/is-leader /raft/v1/shards/count \
+                     /raft/v1/session /raft/session /raft/v1/login /raft/v1/is-leader /raft/v1/shards/count \
                      /raft/v1/shards/find /raft/v1/openapi.json";
     let denied = "/raft /raft/ /raft/v1/backup /raft/v1/link /raft/v1/request /raft/v1/shards /metrics \
                   /%6detrics /%72aft/v1/backup /raft%2Fv1/backup /raft/v1/%62ackup /RAFT/v1/backup \

@@ -107,6 +107,12 @@ async fn in_actix_web_no_guard_or_middleware_leads_to_a_private_handler() {
     );
     check("", trimmed, &[("GET /report", CLOSED), ("GET /report/", OPEN), ("GET //report", OPEN)]).await;
 
+    let jobs = App::Actix(
+        |app| _ = app.route("/{all:.*}", public()),
+        |app| _ = app.service(web::scope("/api").wrap(NormalizePath::trim()).route("/jobs", private())),
+    );
+    check("GET /{all:.*}", jobs, &[("GET /about", OPEN), ("POST /api/jobs/", CLOSED)]).await;
+
     let hosts = App::Actix(
         |app| _ = app.service(web::scope("").guard(Host("www.example")).service(pages())),
         |app| _ = app.route("/report", private()).default_service(private()),

@@ -17,6 +17,9 @@ use crate::auth::caller::is_reserved;
 /// of the private routes, so only this copy shows the others.
 const LISTED: &str = "/raft/open-routes";
 
+/// A parameter with one of these can match several segments.
+const WILDCARDS: [char; 2] = ['*', '+'];
+
 /// An extension of a request that must not reach a private route, with the role that its caller has proven.
 #[derive(Clone, Copy)]
 pub(super) struct OnlyOpen(pub(super) Option<CallerRole>);
@@ -44,7 +47,7 @@ pub fn mount_apart(
 pub(super) struct OpenRoute<'a> {
     pub(super) pattern: String,
     name: Option<&'a str>,
-    /// Whether a private route has the path too, perhaps for another method.
+    /// Whether a private route can have the path too, for another method or behind middleware.
     is_shared: bool,
 }
 
@@ -59,19 +62,16 @@ impl<'a> OpenRoute<'a> {
         let private: Option<String> = map.match_pattern(path);
         let is_as_general =
             || private.as_ref() == Some(&pattern) || private == map.match_pattern(&any_path(&pattern));
-        let is_shared: bool = private.is_some();
-        (!is_shared || is_as_general()).then(|| OpenRoute {
-            pattern,
-            name: map.match_name(&listed),
-            is_shared,
-        })
+        let wins: bool = private.is_none() || is_as_general();
+        let is_shared: bool = private.is_some() || pattern.is_empty() || pattern.contains(WILDCARDS);
+        wins.then(|| OpenRoute { pattern, name: map.match_name(&listed), is_shared })
     }
 }
 
 /// Returns a path of this pattern that no narrower pattern is likely to match.
 fn any_path(pattern: &str) -> String {
     let segments = pattern.split('/').map(|segment| match segment.contains('{') {
-        true if segment.contains(['*', '+']) => "~/~",
+        true if segment.contains(WILDCARDS) => "~/~",
         true => "~",
         false => segment,
     });
