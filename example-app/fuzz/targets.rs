@@ -8,7 +8,7 @@ use std::{
 
 use actix_web::{App, http::Uri, rt::System, test, web};
 use example_app::{
-    api::{Api, Keys, key_routes, routes},
+    api::{Api, Keys, key_routes, open_routes, routes},
     store::{AlarmKind, Command, Put, Range, Store},
 };
 use raft_actor::{
@@ -83,7 +83,10 @@ pub(crate) fn api(bytes: &[u8]) {
         let api = web::Data::new(Api::new(node, ClusterId(7), BTreeMap::new(), summary));
         let keys = web::Data::new(Keys::new(api.clone(), u64::MAX, 0));
         let app = App::new().app_data(web::PayloadConfig::new(BODY_BYTES_MAX));
-        let app = test::init_service(app.configure(key_routes(keys)).configure(routes(api))).await;
+        let app = test::init_service(
+            app.configure(key_routes(keys)).configure(open_routes(api.clone())).configure(routes(api)),
+        )
+        .await;
         let (before, alarm) = state().await;
         let response = test::call_service(&app, request).await;
         let status = response.status();

@@ -19,7 +19,7 @@ use actix_web::{
     web,
 };
 use example_app::{
-    api::{Api, Keys, key_routes, routes},
+    api::{Api, Keys, key_routes, open_routes, routes},
     store::Store,
 };
 use raft_actor::{
@@ -68,6 +68,7 @@ impl Follower {
 
     async fn open(&self, path: &str, body: Value, request: TestRequest) -> (u16, BoxBody) {
         let app = App::new().configure(key_routes(self.keys.clone())).configure(routes(self.api.clone()));
+        let app = app.configure(open_routes(self.api.clone()));
         let request = request.uri(path).set_payload(body.to_string()).to_request();
         let response: HttpResponse = call_service(&init_service(app).await, request).await.into();
         (response.status().as_u16(), response.into_body())

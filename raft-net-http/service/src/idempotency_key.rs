@@ -98,7 +98,7 @@ impl IdempotencyKey {
         // Without a body, the content of `for_content` comes from the headers.
         let body = self.body.get().filter(|_| !(self.content.is_some() && self.body.is_empty()));
         let halves = [body.unwrap_or((content >> 32) as u32), content as u32].map(|it| it ^ self.route);
-        // Callers can share a scope, and so a key. Its id must stay, or a retry across an upgrade counts twice.
+        // Callers can share a scope, and so a key. With a new id, a retry across an upgrade counts twice.
         let caller = self.caller.as_deref().filter(|caller| *caller != user);
         let [high, low] = halves.map(|half| caller.map_or(half, |caller| for_user(half, caller)));
         let number: u64 = if caller.is_none() && self.caller.is_some() { self.earlier_writes } else { 0 };

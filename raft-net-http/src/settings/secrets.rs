@@ -44,7 +44,7 @@ impl Values {
     ) -> Vec<(N, String)> {
         let settings: Vec<&str> = self.known_names();
         let list = self.take(name, |value| {
-            // In TOML, a table takes all later lines, so the setting would be ignored, and its value a secret.
+            // In TOML, a table takes all later lines, so the value of a setting would become a secret.
             if let ValueKind::Table(table) = &value.kind
                 && let Some(setting) = settings.iter().find(|it| table.contains_key(**it))
             {

@@ -75,6 +75,7 @@ async fn post(keys: &web::Data<Keys>, path: &str, body: impl ToString) -> (u16, 
 
 async fn call(keys: &web::Data<Keys>, request: test::TestRequest) -> HttpResponse {
     let app = App::new().app_data(web::PayloadConfig::new(BODY_BYTES_MAX));
+    let app = app.configure(super::key_metrics(keys.clone())).configure(super::open_routes(keys.api.clone()));
     let app = app.configure(key_routes(keys.clone())).configure(routes(keys.api.clone()));
     test::call_service(&test::init_service(app).await, request.to_request()).await.into()
 }

@@ -16,7 +16,7 @@ pub struct Anonymous {
 pub enum Reached {
     /// A route with this pattern. In actix-web, this is also the prefix of a service.
     Route(String),
-    /// A service below this prefix, without its last slash. It counts as one handler. axum's own fallback has `""`.
+    /// A service below this prefix, which has no slash at its end. axum's own fallback has `""`.
     Service(String),
     /// A service or a fallback whose prefix is unknown.
     Nested,
