@@ -361,17 +361,24 @@ fn a_node_and_a_client_query_all_shards_concurrently() {
         let cluster = Cluster::start(&simulator).await;
         let (node, client) = (cluster.node(1), cluster.client(ClientConfig::default()));
         client.write(Increment(7)).await.unwrap();
+        // The delay of each message is random, so a single round would depend on the seed.
+        const ROUNDS: usize = 20;
         let began = simulator.now();
         let mut expected = Vec::new();
-        for shard in (0..SHARDS).map(ShardId) {
-            expected.push(node.query_in(shard, Consistency::Linearizable, None).await.unwrap().value(7));
+        for _ in 0..ROUNDS {
+            expected.clear();
+            for shard in (0..SHARDS).map(ShardId) {
+                expected.push(node.query_in(shard, Consistency::Linearizable, None).await.unwrap().value(7));
+            }
         }
         let in_turn = simulator.now().since(began);
         for by_client in [false, true] {
             let began = simulator.now();
-            let all = if by_client { client.query_all(None).await } else { node.query_all(None).await };
+            for _ in 0..ROUNDS {
+                let all = if by_client { client.query_all(None).await } else { node.query_all(None).await };
+                assert_eq!(Vec::from_iter(all.unwrap().iter().map(|shard| shard.value(7))), expected);
+            }
             let lasted = simulator.now().since(began);
-            assert_eq!(Vec::from_iter(all.unwrap().iter().map(|shard| shard.value(7))), expected);
             assert!(lasted * 2 < in_turn, "{lasted:?} instead of {in_turn:?} of virtual time");
         }
     });
