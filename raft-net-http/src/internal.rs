@@ -1,5 +1,7 @@
 //! Items that are public only for our other crates. Any release can change them.
 
+#[cfg(feature = "settings")]
+pub use crate::settings::removed::judge_removed_setting;
 pub use crate::{
     api::{
         check::CommandCheck,
@@ -34,5 +36,4 @@ pub use crate::{
         },
         resources::{ResourceLevels, Resources},
     },
-    settings::removed::judge_removed_setting,
 };
