@@ -6,3 +6,4 @@ mod keys;
 mod named;
 mod output_sizes;
 mod table;
+mod wire;
