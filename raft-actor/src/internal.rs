@@ -7,6 +7,7 @@ use std::{
 };
 
 pub use crate::{
+    client::keyed::KeyRefusal,
     error::{shortage::is_shortage, wording::*},
     node::{
         archive::AppliedEntries,
@@ -14,13 +15,14 @@ pub use crate::{
         feed::FeedHistory,
         survey::{ReplicaContents, StoredReplica},
     },
+    replica::keys::KeyedRequest,
     runtime::time::Backoff,
-    sessions::keys::KeyedRequest,
     state_machine::{
         allowance::Allowance,
+        backend::{Backend, DatabaseFailure, DatabaseMonitor, DatabaseWork, SharedMonitor},
         blame::outside_command,
-        database::{DatabaseFailure, DatabaseMonitor, DatabaseWork},
         digest::{build_id, build_of, request_fingerprint, request_hash},
+        info::MachineInfo,
         message_pack::command_text,
         named_outbox::outbox_name,
         records::{KeyRecords, POSITION, position_in},

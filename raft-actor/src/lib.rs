@@ -51,6 +51,7 @@ pub(crate) mod shutdown;
 // For applications.
 pub mod client;
 pub mod groups;
+mod replica;
 pub mod sessions;
 pub mod shards;
 

@@ -21,9 +21,9 @@ use crate::{
 };
 pub use crate::{
     actors::applier::replay::{ReplayFailure, Replayed, Replayer},
-    sessions::table::{
-        SKIPPED,
-        saved::{SavedKey, SavedSession, saved_keys, saved_sessions, session_table, with_keys},
+    replica::{
+        outcome::SKIPPED,
+        sessions::saved::{SavedKey, SavedSession, saved_keys, saved_sessions, session_table, with_keys},
     },
     state_machine::message_pack::{
         Fault,
@@ -67,7 +67,8 @@ pub type EventKey = (Option<&'static str>, u64);
 
 /// Returns the views of all outboxes of a state.
 pub fn outboxes<M: BatchStateMachine>(machine: &M) -> Vec<FeedView<'_>> {
-    let mut views = Vec::from_iter(M::outbox_names().into_iter().filter_map(|it| machine.named_outbox(it)));
+    let mut views =
+        Vec::from_iter((M::INFO.outbox_names)().into_iter().filter_map(|it| machine.named_outbox(it)));
     let is_new = |main: &FeedView<'_>| main.is_outbox() && !views.iter().any(|it| it.is_same_queue(*main));
     views.extend(machine.outbox_view().filter(is_new));
     views

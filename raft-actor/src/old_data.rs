@@ -7,7 +7,7 @@
 //! |---|---|---|---|
 //! | A membership in the first layout | 0.1.0 | [`membership`], [`node`] | `first-cluster.txt` |
 //! | Commands and snapshots in that layout | 0.1.0 | [`state_machine`] | `first-store.txt` |
-//! | Sessions in that layout, with their rules | 0.1.0 | [`sessions`] | `first-store.txt` |
+//! | Sessions in that layout, with their rules | 0.1.0 | [`replica`] | `first-store.txt` |
 //! | The header of a backup in that layout | 0.1.0 | [`backup`] | `first-store.txt` |
 //! | The snapshot of a restored cluster | 0.1.1 | [`state_machine`] | None |
 //! | Keys in the first format | 0.1.6 | `LoggedKey::First` | `fifth-plain.txt` |
@@ -17,5 +17,5 @@
 mod backup;
 mod membership;
 pub(crate) mod node;
-mod sessions;
+mod replica;
 pub(crate) mod state_machine;

@@ -13,15 +13,16 @@ use crate::{
 };
 
 pub(crate) mod allowance;
+pub(crate) mod backend;
 mod batch;
 pub(crate) mod blame;
 mod budget;
-pub(crate) mod database;
 mod deadline_meter;
 pub(crate) mod digest;
 mod encoding;
 mod feed;
 mod guard;
+pub(crate) mod info;
 mod machine_type;
 pub(crate) mod message_pack;
 pub(crate) mod named_outbox;
@@ -30,13 +31,11 @@ mod restore_probe;
 mod serde_machine;
 
 pub(crate) use allowance::Allowance;
+pub(crate) use backend::{Backend, DatabaseFailure, DatabaseMonitor, DatabaseWork, SharedMonitor};
 pub(crate) use batch::outbox_of;
 pub use batch::{Batch, BatchEntry, BatchSource, BatchStateMachine};
 pub(crate) use blame::{outside_command, take_failed_outside};
 pub(crate) use budget::with_budget;
-#[doc(hidden)]
-pub use database::SharedMonitor;
-pub(crate) use database::{DatabaseFailure, DatabaseMonitor, DatabaseWork};
 pub(crate) use deadline_meter::{DeadlineMeter, note_key_usage};
 pub use digest::Digest;
 pub(crate) use digest::{build_id, build_of, executable_id};
@@ -45,6 +44,7 @@ pub(crate) use encoding::{check_decodable, encode, encode_or_explain, explain_de
 pub(crate) use feed::Page;
 pub use feed::{Feed, FeedView, Outbox, OutboxFull};
 pub(crate) use guard::{discard, guarded, reason_of};
+pub(crate) use info::MachineInfo;
 pub(crate) use machine_type::{CheckSnapshot, MachineType};
 pub(crate) use message_pack::{command_text, fingerprint};
 pub use named_outbox::NamedOutbox;
@@ -185,13 +185,11 @@ pub trait StateMachine: Send + 'static {
     /// What [`Node::write`](crate::node::Node::write) returns for a command.
     type Output: Serialize + DeserializeOwned + Send + 'static;
 
-    /// Whether this is the state machine of a witness, which has no state.
     #[doc(hidden)]
-    const IS_WITNESS: bool = false;
-
-    /// Whether the log has each command as [`Encoding::MessagePack`] encodes and decodes a request.
-    #[doc(hidden)]
-    const LOGS_REQUESTS: bool = false;
+    const INFO: MachineInfo = MachineInfo {
+        outbox_names: || Self::OUTBOXES.iter().map(|it| it.name).collect(),
+        ..MachineInfo::DEFAULT
+    };
 
     /// The encoding of commands, outputs, queries and answers. Default: [`Encoding::Postcard`]. A state
     /// machine that wraps another one must forward it.
@@ -395,12 +393,7 @@ pub trait StateMachine: Send + 'static {
         StateMachine::change_feed(self)
     }
 
-    /// Returns the names in `OUTBOXES`. Our wrappers forward this method and the next two.
-    #[doc(hidden)]
-    fn outbox_names() -> Vec<&'static str> {
-        Self::OUTBOXES.iter().map(|it| it.name).collect()
-    }
-
+    /// Our wrappers forward this method and the next one.
     #[doc(hidden)]
     fn named_outbox(&self, name: &str) -> Option<FeedView<'_>> {
         Self::OUTBOXES.iter().find(|it| it.name == name).map(|it| it.view(self))
@@ -534,13 +527,6 @@ fn needs_restore() -> StateMachineError {
     "the state machine has its own format of snapshots".into()
 }
 
-/// Does what is due at the time of an entry, before the entry is applied.
-pub(crate) fn fire_if_due<M: StateMachine>(machine: &mut M, at: Position) {
-    if machine.next_deadline().is_some_and(|deadline| deadline <= at.time) {
-        machine.fire(at);
-    }
-}
-
 /// The state machine of a witness, created by [`Node::witness`](crate::node::Node::witness). It has no state,
 /// and accepts the commands of any application.
 #[derive(Debug)]
@@ -561,7 +547,7 @@ impl StateMachine for Witness {
     type Command = SkippedCommand;
     type Output = ();
 
-    const IS_WITNESS: bool = true;
+    const INFO: MachineInfo = MachineInfo { is_witness: true, ..MachineInfo::DEFAULT };
 
     fn apply(&mut self, _: Position, _: SkippedCommand) {}
 

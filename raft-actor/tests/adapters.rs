@@ -7,7 +7,7 @@ use std::{cell::RefCell, collections::BTreeSet, io, time::Duration};
 use bytes::Bytes;
 use raft_actor::{
     ClusterTime, Digest, FeedView, Position, Queries, SerdeMachine, Sessions, Sharded, SnapshotView,
-    StateMachine, StateMachineError, state_machine::Records,
+    StateMachine, StateMachineError, internal::MachineInfo, state_machine::Records,
 };
 use raft_actor_testkit::{Chance, DurableMachine, Faults, Operation, Release, Simulation, Workload};
 use serde::{Deserialize, Serialize};
@@ -52,6 +52,7 @@ struct Probe;
 impl StateMachine for Probe {
     type Command = u8;
     type Output = u8;
+    const INFO: MachineInfo = MachineInfo { outbox_names: || vec!["mail"], ..MachineInfo::DEFAULT };
 
     recording! {
         fn apply(&mut self, _: Position, _: u8) -> u8 = 0;
@@ -70,7 +71,6 @@ impl StateMachine for Probe {
         fn raise_counters(&mut self, _: u64) = ();
         fn change_feed(&self) -> Option<FeedView<'_>> = None;
         fn outbox_view(&self) -> Option<FeedView<'_>> = None;
-        fn outbox_names() -> Vec<&'static str> = Vec::new();
         fn named_outbox(&self, _: &str) -> Option<FeedView<'_>> = None;
         fn acknowledge_outbox(&mut self, _: &str, _: u64) = ();
         fn start_from_backup(&mut self) = ();
@@ -87,7 +87,8 @@ fn check_state_hooks<M: raft_actor::BatchStateMachine>(it: &mut M) {
     assert_forwarded!(M: snapshot(it), check_snapshot(&mut &*bytes));
     assert_forwarded!(M: restore(it, &Records::new(), &mut &*bytes));
     assert_forwarded!(M: next_deadline(it), version(it), digest(it), raise_counters(it, 1));
-    assert_forwarded!(M: change_feed(it), outbox_view(it), outbox_names(), named_outbox(it, "mail"));
+    assert_forwarded!(M: change_feed(it), outbox_view(it), named_outbox(it, "mail"));
+    assert_eq!((M::INFO.outbox_names)(), ["mail"]);
 }
 
 fn check_command_hooks<M: raft_actor::BatchStateMachine<Command = u8, Output = u8>>() {

@@ -36,6 +36,7 @@ const DATA: &[&str] = &[
 const TRAITS: &[&str] = &["storage", "state_machine", "transport", "runtime"];
 const CORE: &[&str] = &["core"];
 const BACKUP: &[&str] = &["backup"];
+const REPLICA: &[&str] = &["replica", "sessions"];
 const TOOLS: &[&str] = &["observer", "notation", "trace"];
 const EVENTS: &[&str] = &["events", "shutdown"];
 
@@ -85,13 +86,13 @@ const LAYERS: &[Layer] = &[
     },
     Layer { modules: BACKUP, imports: &[DATA], reason: "a tool can read a backup without a node" },
     Layer {
-        modules: &["sessions"],
-        imports: &[DATA, &["state_machine"]],
+        modules: REPLICA,
+        imports: &[DATA, REPLICA, &["state_machine"]],
         reason: "sessions wrap a state machine, and need no other part of a node",
     },
     Layer {
         modules: &["client", "actix"],
-        imports: &[DATA, TRAITS, EVENTS, &["node", "sessions"]],
+        imports: &[DATA, TRAITS, EVENTS, REPLICA, &["node"]],
         reason: "they use a node through its public methods, as an application does",
     },
     Layer {
@@ -101,12 +102,12 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         modules: &["shards"],
-        imports: &[DATA, TRAITS, BACKUP, &["node", "groups", "sessions", "client"]],
+        imports: &[DATA, TRAITS, BACKUP, REPLICA, &["node", "groups", "client"]],
         reason: "shards are an application of groups, and know nothing about Raft",
     },
     Layer {
         modules: &["offline"],
-        imports: &[DATA, TRAITS, CORE, BACKUP, &["actors", "sessions", "shards"]],
+        imports: &[DATA, TRAITS, CORE, BACKUP, REPLICA, &["actors", "shards"]],
         reason: "the offline tools read and apply what a node has stored, and start no node",
     },
     Layer {
@@ -120,7 +121,8 @@ const LAYERS: &[Layer] = &[
             DATA,
             TRAITS,
             BACKUP,
-            &["node", "notation", "sessions", "client", "groups", "shards", "offline"],
+            REPLICA,
+            &["node", "notation", "client", "groups", "shards", "offline"],
         ],
         reason: "our other crates control a node only through its handles",
     },
@@ -143,7 +145,7 @@ const FORBIDDEN: &[(&[&str], &[&str], &str)] = &[
             "raft-actor/src/client",
             "raft-actor/src/groups",
             "raft-actor/src/node",
-            "raft-actor/src/sessions",
+            "raft-actor/src/replica",
             "raft-actor/src/shards",
             "raft-actor/testkit/src/simul",
         ],

@@ -5,6 +5,7 @@ use std::{future::pending, sync::mpsc, time::Duration};
 use raft_actor::{
     Batch, Config, FeedEvent, FeedView, NamedOutbox, Node, Outbox, Position, Sessions, StateMachine,
     StateMachineError,
+    internal::MachineInfo,
     node::AnyNode,
     outbox,
     runtime::{SharedRuntime, sleep},
@@ -150,9 +151,7 @@ impl raft_actor::BatchStateMachine for Damaged {
         Ok(())
     }
 
-    fn outbox_names() -> Vec<&'static str> {
-        vec!["a", "b"]
-    }
+    const INFO: MachineInfo = MachineInfo { outbox_names: || vec!["a", "b"], ..MachineInfo::DEFAULT };
 }
 
 #[test]

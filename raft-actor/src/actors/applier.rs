@@ -110,7 +110,7 @@ impl Applier {
     /// `contained` describes the entries that the state already contains. `is_durable` says whether the state
     /// machine stores its state itself.
     pub(crate) fn new(
-        state_machine: Box<dyn AnyMachine>,
+        mut state_machine: Box<dyn AnyMachine>,
         consensus: Addr<ToConsensus>,
         snapshots: Option<(Arc<dyn SnapshotStorage>, Addr<ToSnapshotter>)>,
         contained: SnapshotMeta,

@@ -6,7 +6,12 @@ use super::keyed::KeyedOutput;
 use crate::{
     error::WriteError,
     node::{FeedEvent, Node},
-    sessions::{KeyedRequest, SessionOutput, Sessions, built_in::BuiltIn, keys::KeyUse},
+    replica::{
+        command::BuiltIn,
+        keys::{KeyUse, KeyedRequest},
+        outcome::Outcome,
+    },
+    sessions::Sessions,
     state_machine::{BatchStateMachine, StateMachineError, encode_or_explain},
 };
 
@@ -60,22 +65,14 @@ impl<S: BatchStateMachine> Node<Sessions<S>> {
         let (key, since) = (KeyUse::new(request, &self.0.config, None), S::since(&command));
         let encoded = encode_or_explain::<S>(&command).map_err(|reason| WriteError::Rejected { reason })?;
         drop(command);
-        let send = |built_in: BuiltIn| {
+        let send = |built_in: BuiltIn<()>| {
             let pending = self.submit_encoded(None, since, built_in.encode_before(&encoded));
-            async { Ok(pending.result().await?.1) }
+            async { Ok(Outcome::of_reply(pending.result().await?.1)) }
         };
-        let (output, wait) = key.attempts().send(BuiltIn::SecondWrite, send).await?;
-        if matches!(&output, SessionOutput::Output(it) if S::is_retryable(it)) {
+        let output = key.attempts().write(send).await?;
+        if output.as_ref().is_ok_and(S::is_retryable) {
             key.forget(&self.0.runtime, send).await;
         }
-        note_refusal(self, &output);
-        Ok((output, wait))
-    }
-}
-
-/// Records a refused key for the status.
-pub(crate) fn note_refusal<S: BatchStateMachine, O>(node: &Node<S>, output: &SessionOutput<O>) {
-    if let SessionOutput::Refused(error) = output {
-        node.0.note_refusal(error);
+        Ok(output.inspect_err(|refusal| self.0.note_refusal(&refusal.error)))
     }
 }

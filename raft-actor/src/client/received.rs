@@ -1,13 +1,12 @@
 //! Submits a write that the server has decoded from a request.
 
 use bytes::Bytes;
-use smallvec::SmallVec;
 
 use crate::{
     error::WriteError,
     node::Node,
     sessions::{SessionCommand, SessionOutput, Sessions},
-    state_machine::{BatchStateMachine, StateMachineError, message_pack::reproduces},
+    state_machine::{BatchStateMachine, message_pack::reproduces},
     types::LogId,
 };
 
@@ -20,14 +19,14 @@ impl<S: BatchStateMachine> Node<S> {
         write: &SessionCommand<M::Command>,
         request: Bytes,
     ) -> impl Future<Output = Result<(LogId, S::Output), WriteError>> + use<S, M> {
-        let ((head, command), since) = (write.parts(), Sessions::<M>::since(write));
-        let pending = match command {
-            Some(command) if M::LOGS_REQUESTS && reproduces(command, &request) => {
-                self.submit_decodable(since, join(prefix, &head, Ok(request)))
+        let (head, since) = (write.head(), Sessions::<M>::since(write));
+        let pending = match write.command() {
+            Some(command) if M::INFO.logs_requests && reproduces(command, &request) => {
+                self.submit_decodable(since, head.encode_between(prefix, &request))
             }
-            _ => {
+            command => {
                 let command = command.map_or(Ok(Bytes::new()), M::encode_command);
-                self.submit_encoded(None, since, join(prefix, &head, command))
+                self.submit_encoded(None, since, command.and_then(|it| head.encode_between(prefix, &it)))
             }
         };
         pending.result()
@@ -48,14 +47,4 @@ impl<S: BatchStateMachine> Node<Sessions<S>> {
         let pending = self.submit_write::<S>(&[], &write, request);
         async { Ok(pending.await?.1) }
     }
-}
-
-/// Returns the three parts of a write in one buffer without spare capacity.
-fn join(
-    prefix: &[u8],
-    head: &SessionCommand<()>,
-    command: Result<Bytes, StateMachineError>,
-) -> Result<Bytes, StateMachineError> {
-    let head = postcard::to_extend(head, SmallVec::<[u8; 32]>::new())?;
-    Ok([prefix, &head, &command?].concat().into())
 }

@@ -347,7 +347,7 @@ impl Parts {
         storage: Box<dyn LogStorage>,
         (transport, is_alone): (Arc<dyn Transport>, bool),
         raft: Raft,
-        State { state_machine, contained, is_durable, lacks_restore, initial_state }: State,
+        State { mut state_machine, contained, is_durable, lacks_restore, initial_state }: State,
     ) -> Node<Untyped> {
         let ((write_permits, read_permits), consensus) = (self.permits(), self.consensus_mailbox());
         let Parts { id, group, config, missing, .. } = self;

@@ -92,7 +92,7 @@ pub(super) async fn recover(
         let is_unusable = snapshot.membership.version() > state_machine.version()
             || (snapshot.without_state && !is_witness);
         if !is_complete && is_unusable {
-            refuse_damaged_alone(&*state_machine, &state, Some(snapshot))?;
+            refuse_damaged_alone(&mut *state_machine, &state, Some(snapshot))?;
             refuse_alone(snapshot, &state, contained.last, state_machine.version())?;
             has_lost_state = true;
         } else if let (Some(snapshots), false) = (snapshots, is_complete) {
@@ -106,7 +106,7 @@ pub(super) async fn recover(
         // the log.
         continue_after(snapshot, log, &mut state).await?;
     }
-    has_lost_state |= refuse_damaged_alone(&*state_machine, &state, newest.as_ref())?;
+    has_lost_state |= refuse_damaged_alone(&mut *state_machine, &state, newest.as_ref())?;
     exclude_older_releases(log, &state, newest.as_ref()).await?;
     let applied: LogId = last_applied(log, &mut state).await?;
     Ok(Recovered {
@@ -226,7 +226,7 @@ fn has_other_voter(state: &LogState, newest: Option<&SnapshotMeta>) -> bool {
 
 /// Returns whether the database is damaged, and refuses to start if no other member can replace it.
 fn refuse_damaged_alone(
-    machine: &dyn AnyMachine,
+    machine: &mut dyn AnyMachine,
     state: &LogState,
     newest: Option<&SnapshotMeta>,
 ) -> Result<bool, StorageError> {

@@ -145,7 +145,7 @@ impl<S: Sharded> ShardedNode<S> {
             None => (self.0.shard_count().await?, None),
         };
         let mut pending = None;
-        if let SessionCommand::WithoutSession(command) | SessionCommand::InSession { command, .. } = &write {
+        if let Some(command) = write.command() {
             check_shard(shard, shard_of_command::<S>(command, shards)?)?;
             pending =
                 replica.map(|it| it.submit_write::<S>(write_prefix(shard, &mut [0; _]), &write, request));

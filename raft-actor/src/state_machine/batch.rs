@@ -6,8 +6,8 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Digest, Encoding, FeedView, KeyRecords, Position, RecordChange, Records, SharedMonitor, StateMachine,
-    StateMachineError, encode, needs_restore, outside_command, position_in,
+    Backend, Digest, Encoding, FeedView, KeyRecords, MachineInfo, Position, RecordChange, Records,
+    StateMachine, StateMachineError, encode, needs_restore, outside_command, position_in,
     restore_probe::{self, MissingRestore},
 };
 use crate::{
@@ -80,21 +80,8 @@ pub trait BatchStateMachine: Sized + Send + 'static {
     /// See [`StateMachine::Output`].
     type Output: Serialize + DeserializeOwned + Send + 'static;
 
-    /// Whether this is the state machine of a witness, which has no state.
     #[doc(hidden)]
-    const IS_WITNESS: bool = false;
-
-    /// Whether a failed `restore` leaves the state unchanged.
-    #[doc(hidden)]
-    const RESTORES_ATOMICALLY: bool = false;
-
-    /// Whether `apply_batch` also receives the skipped commands, and answers them with [`Batch::refuse`].
-    #[doc(hidden)]
-    const RECEIVES_SKIPPED_COMMANDS: bool = false;
-
-    /// Whether the log has each command as [`Encoding::MessagePack`] encodes and decodes a request.
-    #[doc(hidden)]
-    const LOGS_REQUESTS: bool = false;
+    const INFO: MachineInfo = MachineInfo::DEFAULT;
 
     /// See [`StateMachine::ENCODING`].
     const ENCODING: Encoding = Encoding::Postcard;
@@ -121,49 +108,9 @@ pub trait BatchStateMachine: Sized + Send + 'static {
         Ok(None)
     }
 
-    /// After a failed batch, returns a database to its last commit, and returns the records of that commit.
-    /// `None` means that the state machine can't do this, and an error that its disk has failed.
     #[doc(hidden)]
-    fn return_to_last_commit(&mut self) -> Result<Option<Records>, StateMachineError> {
-        Ok(None)
-    }
-
-    /// Returns the format of the idempotency keys in the records. It must not change while the node runs.
-    #[doc(hidden)]
-    fn key_records(&self) -> KeyRecords {
-        KeyRecords::Single
-    }
-
-    /// Returns the monitor of a database that survives damage and a full disk. The node calls this once.
-    #[doc(hidden)]
-    fn database_monitor(&self) -> Option<SharedMonitor> {
+    fn backend(&mut self) -> Option<&mut dyn Backend> {
         None
-    }
-
-    /// Copies that database to a new file if its monitor still asks for this. An error changes nothing.
-    #[doc(hidden)]
-    fn rewrite_database(&mut self) -> Result<(), StateMachineError> {
-        Ok(())
-    }
-
-    /// Returns the application's part of an encoded command, or `None` if it has none.
-    #[doc(hidden)]
-    fn application_part(command: &[u8]) -> Option<&[u8]> {
-        Some(command)
-    }
-
-    /// Returns whether a command has no effect until another one has created the state.
-    #[doc(hidden)]
-    fn needs_creation(command: &[u8]) -> bool {
-        let _ = command;
-        false
-    }
-
-    /// Returns whether this is a command of the framework.
-    #[doc(hidden)]
-    fn is_built_in(command: &[u8]) -> bool {
-        let _ = command;
-        false
     }
 
     /// Returns when all commits would survive a power failure. Default: returns immediately, because the
@@ -269,12 +216,6 @@ pub trait BatchStateMachine: Sized + Send + 'static {
         self.change_feed()
     }
 
-    /// Returns the names of the outboxes whose acknowledgements `apply_batch` applies.
-    #[doc(hidden)]
-    fn outbox_names() -> Vec<&'static str> {
-        Vec::new()
-    }
-
     #[doc(hidden)]
     fn named_outbox(&self, name: &str) -> Option<FeedView<'_>> {
         let _ = name;
@@ -331,8 +272,7 @@ impl<M: StateMachine> BatchStateMachine for M {
     type Command = <M as StateMachine>::Command;
     type Output = <M as StateMachine>::Output;
 
-    const IS_WITNESS: bool = <M as StateMachine>::IS_WITNESS;
-    const LOGS_REQUESTS: bool = <M as StateMachine>::LOGS_REQUESTS;
+    const INFO: MachineInfo = MachineInfo { key_records: KeyRecords::Unused, ..<M as StateMachine>::INFO };
     const ENCODING: Encoding = <M as StateMachine>::ENCODING;
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, M>) -> Result<(), StateMachineError> {
@@ -359,10 +299,6 @@ impl<M: StateMachine> BatchStateMachine for M {
 
     fn next_deadline(&self) -> Option<ClusterTime> {
         <M as StateMachine>::next_deadline(self)
-    }
-
-    fn key_records(&self) -> KeyRecords {
-        KeyRecords::Unused
     }
 
     fn version(&self) -> u32 {
@@ -428,10 +364,6 @@ impl<M: StateMachine> BatchStateMachine for M {
 
     fn outbox_view(&self) -> Option<FeedView<'_>> {
         <M as StateMachine>::outbox_view(self)
-    }
-
-    fn outbox_names() -> Vec<&'static str> {
-        <M as StateMachine>::outbox_names()
     }
 
     fn named_outbox(&self, name: &str) -> Option<FeedView<'_>> {

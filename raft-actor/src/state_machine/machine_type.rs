@@ -48,15 +48,15 @@ impl MachineType {
         const {
             &MachineType {
                 id: TypeId::of::<S>(),
-                is_witness: S::IS_WITNESS,
-                restores_atomically: S::RESTORES_ATOMICALLY,
+                is_witness: S::INFO.is_witness,
+                restores_atomically: S::INFO.restores_atomically,
                 encoding: S::ENCODING,
                 build: build_of::<S>,
                 check_command: |command| panic_as_error(|| S::decode_command(command).map(drop)),
                 since: |command| panic_as_error(|| Ok(S::since(&S::decode_command(command)?))),
-                application_part: S::application_part,
-                needs_creation: S::needs_creation,
-                is_built_in: S::is_built_in,
+                application_part: S::INFO.application_part,
+                needs_creation: S::INFO.needs_creation,
+                is_built_in: S::INFO.is_built_in,
                 #[allow(deprecated, reason = "old releases need these members")]
                 decodes_first_layout: |command| S::decode_first_layout(command).is_ok(),
                 check_snapshot: S::check_snapshot,

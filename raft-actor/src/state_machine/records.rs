@@ -12,7 +12,7 @@ pub type Records = BTreeMap<Vec<u8>, Vec<u8>>;
 /// A key of the [`Records`] with its new value, or with `None` if the record must be deleted.
 pub type RecordChange = (Vec<u8>, Option<Vec<u8>>);
 
-/// How the [`Records`] contain the idempotency keys. This is public only for `raft-service`.
+/// How the [`Records`] contain the idempotency keys. This is public only for our store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyRecords {
     /// The state machine stores no records.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Digest, Encoding, FeedView, Position, Queries, StateMachine, StateMachineError, discard,
+    Digest, Encoding, FeedView, MachineInfo, Position, Queries, StateMachine, StateMachineError, discard,
     message_pack::{self, Fault, STATE_MARK, edited, snapshot},
     needs_restore,
 };
@@ -144,7 +144,7 @@ impl<S: StateMachine + Serialize + DeserializeOwned> StateMachine for SerdeMachi
     type Output = S::Output;
 
     const ENCODING: Encoding = Encoding::MessagePack;
-    const LOGS_REQUESTS: bool = true;
+    const INFO: MachineInfo = MachineInfo { logs_requests: true, ..<S as StateMachine>::INFO };
     const REPLACES_START_FROM_BACKUP: bool = S::REPLACES_START_FROM_BACKUP;
 
     fn apply(&mut self, at: Position, command: S::Command) -> S::Output {
@@ -227,10 +227,6 @@ impl<S: StateMachine + Serialize + DeserializeOwned> StateMachine for SerdeMachi
 
     fn outbox_view(&self) -> Option<FeedView<'_>> {
         self.state.outbox_view()
-    }
-
-    fn outbox_names() -> Vec<&'static str> {
-        S::outbox_names()
     }
 
     fn named_outbox(&self, name: &str) -> Option<FeedView<'_>> {

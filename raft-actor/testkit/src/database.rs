@@ -10,9 +10,10 @@ use bytes::Bytes;
 use crate::stored::OwnDatabase;
 use raft_actor::{
     entry::SnapshotView,
+    internal::{Backend, SharedMonitor},
     state_machine::{
         Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, FeedView, RecordChange, Records,
-        SharedMonitor, StateMachine, StateMachineError,
+        StateMachine, StateMachineError,
     },
     types::ClusterTime,
 };
@@ -120,12 +121,8 @@ impl<M: StateMachine> BatchStateMachine for DurableMachine<M> {
         self.own().map_or(Ok(()), |own| own.commit(batch.records().collect()))
     }
 
-    fn database_monitor(&self) -> Option<SharedMonitor> {
-        self.own.as_ref()?.1.clone()
-    }
-
-    fn rewrite_database(&mut self) -> Result<(), StateMachineError> {
-        self.own().map_or(Ok(()), OwnDatabase::rewrite)
+    fn backend(&mut self) -> Option<&mut dyn Backend> {
+        (self.database.is_some() || self.own.is_some()).then_some(self)
     }
 
     fn change_feed(&self) -> Option<FeedView<'_>> {
@@ -134,10 +131,6 @@ impl<M: StateMachine> BatchStateMachine for DurableMachine<M> {
 
     fn outbox_view(&self) -> Option<FeedView<'_>> {
         StateMachine::outbox_view(&self.machine)
-    }
-
-    fn outbox_names() -> Vec<&'static str> {
-        <M as StateMachine>::outbox_names()
     }
 
     fn named_outbox(&self, name: &str) -> Option<FeedView<'_>> {
@@ -162,10 +155,6 @@ impl<M: StateMachine> BatchStateMachine for DurableMachine<M> {
             None => database.commit(self.encode_state()?, []),
         }
         Ok(Some(records))
-    }
-
-    fn return_to_last_commit(&mut self) -> Result<Option<Records>, StateMachineError> {
-        self.load_records()
     }
 
     fn sync(&mut self) -> Result<(), StateMachineError> {
@@ -203,6 +192,21 @@ impl<M: StateMachine> BatchStateMachine for DurableMachine<M> {
 
     fn digest(&mut self) -> Result<Option<Digest>, StateMachineError> {
         Ok(<M as StateMachine>::digest(&self.machine))
+    }
+}
+
+impl<M: StateMachine> Backend for DurableMachine<M> {
+    fn monitor(&self) -> Option<SharedMonitor> {
+        self.own.as_ref()?.1.clone()
+    }
+
+    /// `load_records` restores the last commit.
+    fn roll_back(&mut self) -> Result<(), StateMachineError> {
+        Ok(())
+    }
+
+    fn rewrite(&mut self) -> Result<(), StateMachineError> {
+        self.own().map_or(Ok(()), OwnDatabase::rewrite)
     }
 }
 

@@ -7,7 +7,7 @@ macro_rules! forward_commands {
         type Output = $machine::Output;
 
         const ENCODING: raft_actor::Encoding = $machine::ENCODING;
-        const LOGS_REQUESTS: bool = $machine::LOGS_REQUESTS;
+        const INFO: raft_actor::internal::MachineInfo = <$machine as raft_actor::StateMachine>::INFO;
 
         fn since(command: &Self::Command) -> u32 {
             $machine::since(command)

@@ -66,10 +66,6 @@ impl<Previous: StateMachine, Current: StateMachine> StateMachine for Release<Pre
         either!(self.outbox_view())
     }
 
-    fn outbox_names() -> Vec<&'static str> {
-        Current::outbox_names()
-    }
-
     fn named_outbox(&self, name: &str) -> Option<FeedView<'_>> {
         either!(self.named_outbox(name))
     }

@@ -3,8 +3,9 @@
 
 use raft_actor::{
     BatchStateMachine, NodeId, StartError, StateMachine, StateMachineError,
+    internal::SharedMonitor,
     runtime::BoxFuture,
-    state_machine::{RecordChange, Records, SharedMonitor},
+    state_machine::{RecordChange, Records},
 };
 
 use crate::{

@@ -18,39 +18,28 @@ const TRAITS: &str = "StateMachine BatchStateMachine BatchSource Queries Sharded
 /// `BatchStateMachine`. A `BatchSource` has the name of its file, too.
 #[rustfmt::skip]
 const DEFAULTS: &[(&str, &str, &str)] = &[
-    ("SerdeMachine Sessions Shards StoreMachine Standalone Release DurableMachine WithDeadline Observed \
-      MonitoredStateMachine", "IS_WITNESS",
-     "only the node can create a `Witness`, and does not wrap it"),
     ("SerdeMachine Standalone Release WithDeadline", "OUTBOXES",
-     "only the defaults of `outbox_names`, `named_outbox` and `acknowledge_outbox` read it"),
+     "only the defaults of `INFO`, `named_outbox` and `acknowledge_outbox` read it"),
     ("SerdeMachine Standalone Release WithDeadline", "clone_for_snapshot",
      "only `SerdeMachine` calls it, and can't wrap these types"),
     ("SerdeMachine StoreMachine Standalone", "encode_command", "the default follows their `ENCODING`"),
     ("StoreMachine Standalone", "decode_command", "the default follows their `ENCODING`"),
-    ("Sessions Shards Observed MonitoredStateMachine", "LOGS_REQUESTS", "they add bytes to each command"),
-    ("Standalone", "LOGS_REQUESTS", "it only saves a server the encoding of a command"),
-    ("M Sessions StoreMachine DurableMachine Observed MonitoredStateMachine", "RESTORES_ATOMICALLY",
-     "an application's `restore` can fail halfway, unless it has a database, which the node detects"),
     ("Shards StoreMachine Standalone Release DurableMachine WithDeadline Observed MonitoredStateMachine",
      "restore_in_one_pass", "it only saves memory, and the node falls back to `restore`"),
     ("M Shards StoreMachine DurableMachine Observed MonitoredStateMachine", "lacks_restore_method",
      "the default probes the adapter's own `check_snapshot` and `restore`"),
-    ("M Shards Observed", "load_records return_to_last_commit database_monitor rewrite_database sync",
+    ("M Shards Observed", "load_records backend sync",
      "their state lives in memory"),
 
     // Inside and outside of `Sessions`.
-    ("M StoreMachine DurableMachine Observed", "RECEIVES_SKIPPED_COMMANDS application_part is_built_in",
-     "they contain no sessions"),
-    ("new_commands::NewCommands database::StoredBatch exchange::OneEntry histories::SingleEntry",
+    ("apply::NewCommands database::StoredBatch exchange::OneEntry histories::SingleEntry",
      "refuse encoded_command", "only sessions call them, and these sources feed the application"),
     ("Sessions Shards MonitoredStateMachine",
-     "erased_outputs is_retryable key_records encode_first_layout_output convert_first_layout_output",
+     "erased_outputs is_retryable encode_first_layout_output convert_first_layout_output",
      "sessions and their clients call them on the state machine inside"),
-    ("any_machine::Decoder shard::SingleEntry state_machine::MonitoredCommands", "acknowledgement",
+    ("any_machine::Decoder single_entry::SingleEntry state_machine::MonitoredCommands", "acknowledgement",
      "only sessions decode an acknowledgement"),
-    ("M Sessions StoreMachine DurableMachine Observed MonitoredStateMachine", "needs_creation",
-     "only a data group starts without its state"),
-    ("Shards", "change_feed outbox_view outbox_names named_outbox", "readers ask each shard"),
+    ("Shards", "change_feed outbox_view named_outbox", "readers ask each shard"),
 
     // Old releases.
     ("Shards StoreMachine Standalone Observed MonitoredStateMachine", "decode_first_layout", NO_OLD_DATA),
@@ -60,17 +49,15 @@ const DEFAULTS: &[(&str, &str, &str)] = &[
     ("Standalone", "start_from_backup REPLACES_START_FROM_BACKUP", "a `Store` has only `raise_counters`"),
 
     // The private adapters of `Simulation`.
-    ("WithDeadline Observed MonitoredStateMachine", "change_feed outbox_view outbox_names named_outbox",
+    ("WithDeadline Observed MonitoredStateMachine", "change_feed outbox_view named_outbox",
      NO_EVENTS),
     ("WithDeadline", "acknowledge_outbox", NO_EVENTS),
     ("exchange::OneEntry histories::SingleEntry", "acknowledgement", NO_EVENTS),
     ("WithDeadline", "raise_counters start_from_backup REPLACES_START_FROM_BACKUP", NO_BACKUPS),
     ("MonitoredStateMachine", "raise_counters", NO_BACKUPS),
-    ("MonitoredStateMachine", "RECEIVES_SKIPPED_COMMANDS return_to_last_commit application_part", NO_SKIPS),
+    ("Observed MonitoredStateMachine", "INFO", "a `Simulation` has no skips, keys or deliveries"),
     ("state_machine::MonitoredCommands", "refuse", NO_SKIPS),
-    ("MonitoredStateMachine", "is_built_in", NO_KEYS),
     ("Observed", "is_retryable", NO_KEYS),
-    ("Observed DurableMachine", "key_records", "the default format suits every database"),
     ("Observed", "CODEC", "a `Simulation` exports nothing"),
 ];
 

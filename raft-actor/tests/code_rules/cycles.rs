@@ -17,6 +17,7 @@ const ACYCLIC: &[&str] = &[
     "raft-net-http/ctl/src/",
     "raft-net-http/service/src/",
     "raft-actor/src/actors/",
+    "raft-actor/src/replica/",
     "raft-actor/src/shards/",
     "raft-storage-file/src/",
 ];

@@ -9,7 +9,6 @@ const RELEASED: &[&str] = &[
     // An exported macro is always in the root of its crate.
     "macro_rules! __store_newtype_key {",
     // A wrapper that forwards every item of a public trait names them.
-    "pub use database::SharedMonitor;",
     "pub use serde_machine::Codec;",
     "pub use nodes::Nodes;",
     "pub struct Startup {",

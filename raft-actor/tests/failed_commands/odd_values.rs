@@ -12,6 +12,7 @@ use futures_util::{FutureExt, future::join_all};
 use raft_actor::{
     Batch, BatchStateMachine, Config, Node, Position, SerdeMachine, Sessions, SnapshotView, StateMachine,
     StateMachineError,
+    internal::MachineInfo,
     sessions::{SessionCommand, SessionLimits, SessionOutput},
     state_machine::Records,
 };
@@ -148,7 +149,7 @@ impl BatchStateMachine for Wrapper {
     type Command = ();
     type Output = ();
 
-    const RECEIVES_SKIPPED_COMMANDS: bool = true;
+    const INFO: MachineInfo = MachineInfo { receives_skipped_commands: true, ..MachineInfo::DEFAULT };
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, Wrapper>) -> Result<(), StateMachineError> {
         assert!(batch.next()?.is_none());

@@ -7,20 +7,23 @@ use bytes::Bytes;
 use raft_actor::{
     Batch, BatchStateMachine, ClusterTime, Position, Sessions, SnapshotView, StateMachineError,
     error::SessionError,
-    internal::KeyRecords,
+    internal::{KeyRecords, MachineInfo},
     sessions::SessionOutput,
     state_machine::{BatchEntry, BatchSource, RecordChange, Records},
 };
 
 /// Returns each command as its output.
-struct Database {
+struct Database<const IS_PACKED: bool> {
     records: Records,
-    format: KeyRecords,
 }
 
-impl BatchStateMachine for Database {
+impl<const IS_PACKED: bool> BatchStateMachine for Database<IS_PACKED> {
     type Command = Bytes;
     type Output = Bytes;
+    const INFO: MachineInfo = MachineInfo {
+        key_records: if IS_PACKED { KeyRecords::Packed } else { KeyRecords::Single },
+        ..MachineInfo::DEFAULT
+    };
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, Self>) -> Result<(), StateMachineError> {
         while let Some((_, command)) = batch.next()? {
@@ -39,10 +42,6 @@ impl BatchStateMachine for Database {
         Ok(Some(self.records.clone()))
     }
 
-    fn key_records(&self) -> KeyRecords {
-        self.format
-    }
-
     fn snapshot(&mut self) -> Result<Option<SnapshotView>, StateMachineError> {
         Ok(Some(Box::new(|_| Ok(()))))
     }
@@ -53,14 +52,14 @@ impl BatchStateMachine for Database {
     }
 }
 
-type State = Sessions<Database>;
+type State<const IS_PACKED: bool = true> = Sessions<Database<IS_PACKED>>;
 
-fn open(records: Records, format: KeyRecords) -> Result<State, StateMachineError> {
-    let mut state = Sessions::new(Database { records, format });
+fn open<const P: bool>(records: Records) -> Result<State<P>, StateMachineError> {
+    let mut state = Sessions::new(Database { records });
     state.load_records().map(|_| state)
 }
 
-fn snapshot(state: &mut State) -> Vec<u8> {
+fn snapshot<const P: bool>(state: &mut State<P>) -> Vec<u8> {
     let mut bytes = Vec::new();
     state.snapshot().unwrap().unwrap()(&mut bytes).unwrap();
     bytes
@@ -68,18 +67,14 @@ fn snapshot(state: &mut State) -> Vec<u8> {
 
 struct Entry(Option<Position>, Bytes, Option<SessionOutput<Bytes>>);
 
-impl BatchSource<State> for Entry {
-    fn next_entry(&mut self) -> Result<Option<BatchEntry<State>>, StateMachineError> {
-        let command = State::decode_command(&self.1)?;
+impl<const P: bool> BatchSource<State<P>> for Entry {
+    fn next_entry(&mut self) -> Result<Option<BatchEntry<State<P>>>, StateMachineError> {
+        let command = State::<P>::decode_command(&self.1)?;
         Ok(self.0.take().map(|at| (at, Some(command))))
     }
 
     fn reply(&mut self, output: SessionOutput<Bytes>) {
         self.2 = Some(output);
-    }
-
-    fn encoded_command(&self) -> &[u8] {
-        &self.1
     }
 
     fn records(&mut self) -> Vec<RecordChange> {
@@ -90,7 +85,7 @@ impl BatchSource<State> for Entry {
 /// The key, the user, the fingerprint, the lifetime and both limits.
 type Key = ([u8; 16], [u8; 8], [u8; 8], Duration, u64, u64);
 
-fn write(state: &mut State, now: u64, key: Key, command: &Bytes) -> SessionOutput<Bytes> {
+fn write<const P: bool>(state: &mut State<P>, now: u64, key: Key, command: &Bytes) -> SessionOutput<Bytes> {
     let bytes = postcard::to_allocvec(&(4_u8, 4_u8, key, command)).unwrap();
     let mut entry = Entry(Some(Position::default().with_time(ClusterTime(now))), bytes.into(), None);
     state.apply_batch(&mut Batch::new(&mut entry)).unwrap();
@@ -120,37 +115,58 @@ impl Model {
     }
 }
 
-#[test]
-fn the_table_follows_its_model_through_restarts_conversions_and_snapshots() {
-    for seed in 0..8 {
-        let (mut random, mut model) = (fastrand::Rng::with_seed(seed), Model::default());
-        let mut state = open(Records::new(), KeyRecords::Packed).unwrap();
-        // The index splits an expiry after 32 bits.
-        let mut now = (1 << 32) - 2000;
-        for step in 0..3000_u64 {
-            now += random.choice([0, 0, 0, 0, 1, 2, 7]).unwrap() + 900 * u64::from(step % 1100 == 0);
+struct Run {
+    random: fastrand::Rng,
+    model: Model,
+    now: u64,
+    step: u64,
+    records: Records,
+    snapshot: Vec<u8>,
+}
+
+impl Run {
+    /// Opens the records in one of the formats, and writes until the next restart.
+    fn until_restart<const P: bool>(&mut self, seed: u64) {
+        let Run { random, model, now, step, .. } = self;
+        let mut state = open::<P>(self.records.clone()).unwrap();
+        if random.bool() {
+            State::<P>::check_snapshot(&mut &self.snapshot[..]).unwrap();
+            state.restore(&Records::new(), &mut &self.snapshot[..]).unwrap();
+        }
+        assert!(snapshot(&mut state) == self.snapshot, "{seed} {step}");
+        for _ in 0..random.u8(1..200) {
+            *now += random.choice([0, 0, 0, 0, 1, 2, 7]).unwrap() + 900 * u64::from(*step % 1100 == 0);
             // Many keys share the bytes that the index has.
             let (number, mut id) = (random.u16(..700), [0; 16]);
             (id[0], id[14], id[15]) = (number as u8 % 20, (number >> 8) as u8, number as u8);
             let lifetime = Duration::from_millis(random.choice([100, 700, 700, 1500]).unwrap());
             let key = (id, [random.u8(..3); 8], [u8::from(random.u8(..20) == 0); 8], lifetime, 330, 120);
-            let command = Bytes::from(vec![step as u8; random.choice([0, 9, 9, 70, 300, 7000]).unwrap()]);
+            let command = Bytes::from(vec![*step as u8; random.choice([0, 9, 9, 70, 300, 7000]).unwrap()]);
             assert!(
-                write(&mut state, now, key, &command) == model.write(now, key, &command),
+                write(&mut state, *now, key, &command) == model.write(*now, key, &command),
                 "{seed} {step}"
             );
-            if random.u8(..100) == 0 {
-                let (records, before) = (state.machine().records.clone(), snapshot(&mut state));
-                let is_packed = state.machine().format == KeyRecords::Packed;
-                assert!(records.keys().all(|name| name[15] == if is_packed { 0xfe } else { 0xff }));
-                let format = random.choice([KeyRecords::Single, KeyRecords::Packed]).unwrap();
-                state = open(records, format).unwrap();
-                if random.bool() {
-                    State::check_snapshot(&mut &before[..]).unwrap();
-                    state.restore(&Records::new(), &mut &before[..]).unwrap();
-                }
-                assert!(snapshot(&mut state) == before, "{seed} {step}");
-            }
+            *step += 1;
+        }
+        (self.records, self.snapshot) = (state.machine().records.clone(), snapshot(&mut state));
+        assert!(self.records.keys().all(|name| name[15] == if P { 0xfe } else { 0xff }));
+    }
+}
+
+#[test]
+fn the_table_follows_its_model_through_restarts_conversions_and_snapshots() {
+    for seed in 0..8 {
+        let mut run = Run {
+            random: fastrand::Rng::with_seed(seed),
+            model: Model::default(),
+            // The index splits an expiry after 32 bits.
+            now: (1 << 32) - 2000,
+            step: 0,
+            records: Records::new(),
+            snapshot: snapshot(&mut open::<true>(Records::new()).unwrap()),
+        };
+        while run.step < 3000 {
+            if run.random.bool() { run.until_restart::<true>(seed) } else { run.until_restart::<false>(seed) }
         }
     }
 }
@@ -168,7 +184,7 @@ fn packed(receipts: &[Vec<u8>]) -> (Vec<u8>, Vec<u8>) {
 fn packed_keys_of_release_0_1_6_stay_readable() {
     let records =
         [packed(&[receipt(5, 9, b"\x01a"), receipt(6, 8, b"\x01b")]), packed(&[receipt(7, 7, b"\x00")])];
-    let mut state = open(records.clone().into(), KeyRecords::Packed).unwrap();
+    let mut state = open::<true>(records.clone().into()).unwrap();
     for (id, output) in [(9, "a"), (8, "b"), (7, "")] {
         let key = ([id; 16], [1; 8], [2; 8], Duration::from_secs(1), 9, 9);
         assert_eq!(write(&mut state, 5, key, &"new".into()), SessionOutput::Output(output.into()));
@@ -188,21 +204,21 @@ fn inconsistent_packed_keys_are_refused() {
         vec![packed(&[a.clone(), c]), packed(&[b])],
         vec![packed(&[a]), packed(&[receipt(6, 5, b"")])],
     ] {
-        assert!(open(records.into_iter().collect(), KeyRecords::Packed).is_err());
+        assert!(open::<true>(records.into_iter().collect()).is_err());
     }
 }
 
 #[test]
 fn a_snapshot_with_keys_fails_its_check_unless_it_is_whole() {
     let records = [packed(&[receipt(5, 9, b"\x01a"), receipt(6, 8, b"\x01b")])];
-    let whole = snapshot(&mut open(records.into(), KeyRecords::Packed).unwrap());
+    let whole = snapshot(&mut open::<true>(records.into()).unwrap());
     // The empty list of sessions alone is a valid table.
     for length in (0..whole.len()).filter(|it| *it != 9) {
         let mut cut = whole[..length].to_vec();
-        assert!(State::check_snapshot(&mut &cut[..]).is_err(), "{length}");
+        assert!(<State>::check_snapshot(&mut &cut[..]).is_err(), "{length}");
         if let Some(start) = cut.first_chunk_mut() {
             *start = (length as u64 - 8).to_le_bytes();
-            assert!(State::check_snapshot(&mut &cut[..]).is_err(), "{length}");
+            assert!(<State>::check_snapshot(&mut &cut[..]).is_err(), "{length}");
         }
     }
 }

@@ -58,7 +58,7 @@ fn count_of(output: Output) -> Result<u64, SessionError> {
 async fn write(node: &Node<Sessions<Sizes>>, key: u8, bytes: u32) -> Result<u64, SessionError> {
     let request =
         KeyedRequest { key: [key; 16], user: Some([1; 8]), fingerprint: u64::from(bytes) * 0x1_0000_0001 };
-    count_of(node.write_keyed(request, bytes).await.unwrap().0)
+    node.write_keyed(request, bytes).await.unwrap().map(|it| it.0).map_err(|it| it.error)
 }
 
 #[test]
@@ -126,10 +126,6 @@ impl BatchSource<Sessions<Sizes>> for Logged {
 
     fn reply(&mut self, output: Output) {
         self.2 = Some(output);
-    }
-
-    fn encoded_command(&self) -> &[u8] {
-        &self.0
     }
 
     fn records(&mut self) -> Vec<RecordChange> {
@@ -247,17 +243,13 @@ fn concurrent_retries_after_refusals_never_free_the_key_of_a_success() {
                 let mut last = None;
                 for _ in 0..12 {
                     cluster.sleep(Duration::from_millis(number * seed % 7)).await;
-                    last = cluster
-                        .node(raft_actor::NodeId(number % 3 + 1))
-                        .write_keyed(request, ())
-                        .await
-                        .ok()
-                        .map(|it| it.0);
+                    last =
+                        cluster.node(raft_actor::NodeId(number % 3 + 1)).write_keyed(request, ()).await.ok();
                 }
                 last
             };
             let outputs = futures_util::future::join_all((0..6).map(client)).await;
-            assert_eq!(outputs, vec![Some(SessionOutput::Output(Some(1))); 6]);
+            assert_eq!(outputs, vec![Some(Ok(Some(1))); 6]);
             cluster.shutdown().await;
         });
     }

@@ -9,7 +9,7 @@ use raft_actor::{
     entry::Payload,
     internal::KeyedRequest,
     outbox,
-    sessions::SessionOutput,
+    sessions::{SessionCommand, SessionOutput},
     state_machine::{BatchEntry, BatchSource, RecordChange},
 };
 use raft_actor_testkit::Cluster;
@@ -57,8 +57,8 @@ fn a_node_logs_the_released_bytes() {
         cluster.node(id).deliver_outbox("mails", async |_: FeedEvent<u8>| Ok(()));
         cluster.sleep(Duration::from_secs(2)).await;
         let (mut indexes, mut commands) = (Vec::new(), Vec::new());
-        for entry in cluster.log(id).state().tail {
-            if let Payload::Command(command) = entry.payload {
+        for entry in cluster.log(id).state().tail.iter() {
+            if let Payload::Command(command) = &entry.payload {
                 indexes.push(entry.id.index.0 as u8);
                 commands.push(command.to_vec());
             }
@@ -70,7 +70,7 @@ fn a_node_logs_the_released_bytes() {
 }
 
 /// One entry of a log, and its reply.
-struct Logged(Option<Bytes>, Bytes, Vec<u8>);
+struct Logged(Option<Bytes>, Vec<u8>);
 
 impl BatchSource<Sessions<Echo>> for Logged {
     fn next_entry(&mut self) -> Result<Option<BatchEntry<Sessions<Echo>>>, StateMachineError> {
@@ -79,11 +79,7 @@ impl BatchSource<Sessions<Echo>> for Logged {
     }
 
     fn reply(&mut self, output: SessionOutput<u8>) {
-        self.2 = postcard::to_allocvec(&output).unwrap();
-    }
-
-    fn encoded_command(&self) -> &[u8] {
-        &self.1
+        self.1 = postcard::to_allocvec(&output).unwrap();
     }
 
     fn records(&mut self) -> Vec<RecordChange> {
@@ -110,8 +106,12 @@ fn each_built_in_command_gets_the_released_reply() {
         (keyed(6, 3, &[0]), &[1, 0xe1, 0xd4, 3]),
         (b"\x04\x02\x05mails\x01".to_vec(), done),
     ] {
-        let mut entry = Logged(Some(command.clone().into()), command.clone().into(), Vec::new());
+        let mut entry = Logged(Some(command.clone().into()), Vec::new());
         state.apply_batch(&mut Batch::new(&mut entry)).unwrap();
-        assert_eq!(entry.2, reply, "{command:?}");
+        assert_eq!(entry.1, reply, "{command:?}");
+        let decoded = Sessions::<Echo>::decode_command(&command.clone().into()).unwrap();
+        assert_eq!(Sessions::<Echo>::encode_command(&decoded).unwrap(), command);
+        assert!(postcard::to_allocvec(&decoded).is_err(), "no request can contain it");
+        assert!(postcard::from_bytes::<SessionCommand<u8>>(&command).is_err());
     }
 }

@@ -6,9 +6,8 @@ use futures_util::future::join_all;
 use raft_actor::{
     Config, NodeId, Sessions, WriteError,
     error::SessionError,
-    internal::KeyedRequest,
+    internal::{KeyRefusal, KeyedRequest},
     runtime::{SharedRuntime, sleep},
-    sessions::SessionOutput,
 };
 use raft_actor_testkit::seeds;
 
@@ -18,7 +17,7 @@ use super::{
 };
 use crate::support::{simulate, simulate_on_one_machine};
 
-type Written = Result<(SessionOutput<Result<(), String>>, Option<Duration>), WriteError>;
+type Written = Result<Result<Result<(), String>, KeyRefusal>, WriteError>;
 
 fn configure(config: &mut Config) {
     *config = Config::default();
@@ -44,11 +43,11 @@ async fn fill_and_retry(
     few: u64,
     write: impl AsyncFn(u64, KeyedRequest) -> Written,
 ) -> i64 {
-    let is_applied = |it: &Written| matches!(it, Ok((SessionOutput::Output(Ok(())), None)));
+    let is_applied = |it: &Written| matches!(it, Ok(Ok(Ok(()))));
     let mut count = 0;
     loop {
         match write(count, request(1, count)).await.unwrap() {
-            (SessionOutput::Refused(SessionError::TooManyKeys), Some(_)) => break,
+            Err(KeyRefusal { error: SessionError::TooManyKeys, wait: Some(_) }) => break,
             other => assert!(is_applied(&Ok(other))),
         }
         count += 1;
@@ -58,12 +57,12 @@ async fn fill_and_retry(
     for number in 0..few {
         assert!(is_applied(&write(number, request(2, number)).await), "a quiet user is served");
     }
-    let refusal = write(0, request(2, few)).await.unwrap().0;
-    assert_eq!(refusal, SessionOutput::Refused(SessionError::TooManyKeys));
+    let refusal = write(0, request(2, few)).await.unwrap().unwrap_err();
+    assert_eq!(refusal.error, SessionError::TooManyKeys);
     // Late retries through other nodes need no room.
     assert!(join_all((0..count).map(|it| write(it + 1, request(1, it)))).await.iter().all(is_applied));
     sleep(runtime, Duration::from_secs(2)).await;
-    let wait = write(0, request(1, count)).await.unwrap().1.unwrap();
+    let wait = write(0, request(1, count)).await.unwrap().unwrap_err().wait.unwrap();
     sleep(runtime, wait - Duration::from_millis(200)).await;
     assert!(!is_applied(&write(1, request(1, count)).await), "the wait is not too long");
     sleep(runtime, Duration::from_millis(200)).await;
@@ -128,7 +127,7 @@ fn the_claims_of_a_busy_user_leave_the_reserve_of_a_hot_shard_free() {
         let is_applied = async |user, number, account: String| {
             let command = Command::Credit { account, amount: 1, shard: None, number };
             let written = nodes[0].write_keyed(request(user, number), command).await;
-            matches!(written.unwrap().0, SessionOutput::Output(_))
+            written.unwrap().is_ok()
         };
         for number in 0..1000 {
             is_applied(1, number, if number < 112 { "a".to_owned() } else { number.to_string() }).await;

@@ -254,10 +254,7 @@ fn a_user_can_have_more_than_a_thousand_keys_in_one_shard() {
         let (_cluster, node) = start(&simulator, deliver).await;
         for key in 0..1010_u128 {
             let request = KeyedRequest { key: key.to_le_bytes(), user: Some([1; 8]), fingerprint: 0 };
-            assert!(matches!(
-                node.write_keyed(request, transfer(1, 1, 0)).await.map(|it| it.0),
-                Ok(SessionOutput::Output(_))
-            ));
+            assert!(matches!(node.write_keyed(request, transfer(1, 1, 0)).await, Ok(Ok(_))));
         }
     });
 }

@@ -354,10 +354,11 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
                 opened => opened,
             },
         };
-        let machine = machine.map_err(|error| error as Box<dyn Error>)?;
+        let mut machine = machine.map_err(|error| error as Box<dyn Error>)?;
         let check = self.initial_state.filter(|_| !self.has_storage);
         let initial_state = check.map(|check| check(&settings, &machine)).transpose()?;
-        let (database, unlisted) = (machine.database_monitor(), (self.unlisted_tables)(&machine));
+        let (database, unlisted) =
+            (machine.backend().and_then(|it| it.monitor()), (self.unlisted_tables)(&machine));
         let mut builder = settings
             .configure(Node::builder(settings.node_id, Sessions::new(machine)))?
             .transport(settings.transport().with_sharding(false));

@@ -1,22 +1,19 @@
 //! The header `Idempotency-Key`, as the IETF draft describes it.
 
-use std::time::Duration;
-
 use actix_web::HttpRequest;
 use raft_actor::{
     BatchStateMachine, Node, Sessions, Sharded, ShardedNode, WriteError,
     internal::{
-        KeyedRequest,
+        KeyRefusal, KeyedRequest,
         Rejection::{self, Unconfirmed, Undecodable},
         request_fingerprint, request_hash,
     },
-    sessions::SessionOutput,
 };
 use raft_actor_protocol::{ApiError, error::ErrorKind, requests::IDEMPOTENCY_KEY_HEADER};
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
-use super::{checked, invalid, unexpected};
+use super::{checked, invalid};
 use crate::{auth::logged_in::LoggedIn, common::failure::Refusal};
 
 const KEY_CHARS_MAX: usize = 255;
@@ -152,16 +149,13 @@ pub async fn submit_keyed_to_shard<S: Sharded>(
     output_of(node.write_keyed(request, checked::<S>(command)?).await)
 }
 
-fn output_of<O>(result: Result<(SessionOutput<O>, Option<Duration>), WriteError>) -> Result<O, Refusal> {
-    let (output, wait) = result.map_err(|error| match error {
+fn output_of<O>(result: Result<Result<O, KeyRefusal>, WriteError>) -> Result<O, Refusal> {
+    let output = result.map_err(|error| match error {
         // An earlier attempt may have been applied while that node was down, so the client must keep trying.
         WriteError::Rejected { reason } if matches!(Rejection::of(&reason), Undecodable | Unconfirmed) => {
             ApiError::new(ErrorKind::Unavailable, reason)
         }
         error => error.into(),
     })?;
-    match output {
-        SessionOutput::Output(output) => Ok(output),
-        other => Err(Refusal { wait, ..unexpected(other).into() }),
-    }
+    output.map_err(|KeyRefusal { error, wait }| Refusal { wait, ..ApiError::from(error).into() })
 }

@@ -10,8 +10,8 @@ use crate::{
     entry::SnapshotView,
     error::{WriteError, wording::skipped},
     state_machine::{
-        Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, Encoding, MachineType, RecordChange,
-        Records, SharedMonitor, StateMachineError, discard,
+        Backend, Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, Encoding, MachineType,
+        RecordChange, Records, SharedMonitor, StateMachineError, discard,
     },
     types::{ClusterTime, LogId},
 };
@@ -28,9 +28,7 @@ pub(crate) trait AnyMachine: Send {
     fn clear_outputs(&mut self);
     fn next_deadline(&self) -> Option<ClusterTime>;
     fn load_records(&mut self) -> Result<Option<Records>, StateMachineError>;
-    fn return_to_last_commit(&mut self) -> Result<Option<Records>, StateMachineError>;
-    fn database_monitor(&self) -> Option<SharedMonitor>;
-    fn rewrite_database(&mut self) -> Result<(), StateMachineError>;
+    fn backend(&mut self) -> Option<&mut dyn Backend>;
     fn sync(&mut self) -> Result<(), StateMachineError>;
     fn version(&self) -> u32;
     fn snapshot(&mut self) -> Result<Option<SnapshotView>, StateMachineError>;
@@ -43,6 +41,26 @@ pub(crate) trait AnyMachine: Send {
     fn lacks_restore_method(&mut self) -> Result<bool, StateMachineError>;
     fn digest(&mut self) -> Result<Option<Digest>, StateMachineError>;
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError>;
+}
+
+impl dyn AnyMachine + '_ {
+    pub(crate) fn database_monitor(&mut self) -> Option<SharedMonitor> {
+        self.backend()?.monitor()
+    }
+
+    pub(super) fn rewrite_database(&mut self) -> Result<(), StateMachineError> {
+        self.backend().map_or(Ok(()), Backend::rewrite)
+    }
+
+    /// Returns a database to its last commit, and returns the records of that commit. `None` means that the
+    /// state machine can't do this.
+    pub(super) fn return_to_last_commit(&mut self) -> Result<Option<Records>, StateMachineError> {
+        let Some(backend) = self.backend() else { return Ok(None) };
+        backend.roll_back()?;
+        let records = self.load_records()?;
+        // A damaged database has no records.
+        Ok(records.filter(|_| self.database_monitor().is_none_or(|it| it.failure().is_none())))
+    }
 }
 
 pub(crate) fn erase<S: BatchStateMachine>(state: S) -> Box<dyn AnyMachine> {
@@ -93,16 +111,8 @@ impl<S: BatchStateMachine> AnyMachine for Typed<S> {
         self.state.load_records()
     }
 
-    fn return_to_last_commit(&mut self) -> Result<Option<Records>, StateMachineError> {
-        self.state.return_to_last_commit()
-    }
-
-    fn database_monitor(&self) -> Option<SharedMonitor> {
-        self.state.database_monitor()
-    }
-
-    fn rewrite_database(&mut self) -> Result<(), StateMachineError> {
-        self.state.rewrite_database()
+    fn backend(&mut self) -> Option<&mut dyn Backend> {
+        self.state.backend()
     }
 
     fn sync(&mut self) -> Result<(), StateMachineError> {
@@ -186,7 +196,7 @@ impl<S: BatchStateMachine> BatchSource<S> for Decoder<'_, '_, S::Output> {
             self.keep_output(at.id, None);
             return Ok(Some((at, None)));
         };
-        if at.is_skipped && !S::RECEIVES_SKIPPED_COMMANDS {
+        if at.is_skipped && !S::INFO.receives_skipped_commands {
             self.keep_skip(at.id, false);
             return Ok(Some((at, None)));
         }

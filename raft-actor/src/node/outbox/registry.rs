@@ -41,14 +41,14 @@ pub(crate) fn declared_outboxes<S: BatchStateMachine>(state: &S) -> Vec<Declared
             |other: &&str| view.zip(state.named_outbox(other)).is_some_and(|(a, b)| a.is_same_queue(b));
         Declared {
             name,
-            queue: S::outbox_names().into_iter().find(is_same).or(name),
+            queue: (S::INFO.outbox_names)().into_iter().find(is_same).or(name),
             is_main,
             has_plain_keys,
             exists: view.is_some_and(|it| it.is_outbox()),
             delivery: None,
         }
     };
-    let mut outboxes = Vec::from_iter(S::outbox_names().into_iter().map(Some).map(declare));
+    let mut outboxes = Vec::from_iter((S::INFO.outbox_names)().into_iter().map(Some).map(declare));
     // `outbox_view` may return its outbox only later.
     if !outboxes.iter().any(|it| it.is_main) {
         outboxes.push(declare(None));

@@ -12,8 +12,8 @@ use crate::{
         AnyNode, Consistency, Delivery, FeedEvent, FeedReader, Fetch, Node, Outboxes, Untyped,
         feed::FeedHistory,
     },
+    replica::command::{BuiltIn, SessionCommand},
     runtime::{BoxFuture, Runtime as _, sleep, timeout},
-    sessions::{SessionCommand, built_in::BuiltIn},
     shards::{
         Sharded,
         requests::{Input, Outcome, Reply, Request, read_error},

@@ -7,17 +7,14 @@ use bytes::Bytes;
 
 use super::ShardedNode;
 use crate::{
-    client::{built_in::note_refusal, keyed::KeyedOutput},
-    error::{
-        SessionError::{TooManyKeys, TooManyKeysOfUser},
-        WriteError,
+    client::keyed::KeyedOutput,
+    error::WriteError,
+    replica::{
+        command::BuiltIn,
+        keys::{Attempts, KeyUse, KeyedRequest},
+        outcome::Outcome,
     },
     runtime::BoxFuture,
-    sessions::{
-        KeyedRequest, SessionOutput,
-        built_in::BuiltIn,
-        keys::{Attempts, KeyUse},
-    },
     shards::{
         Sharded,
         requests::{Output, Reply, Request},
@@ -42,13 +39,11 @@ impl<S: Sharded> ShardedNode<S> {
         drop(command);
         let home = shard_of(&request.key, shards);
         let key = KeyUse::new(request, &self.0.config, Some((shard, shards.into())));
-        let (output, wait) = write_keyed(&self.0, key, [home, shard], since, encoded).await?;
-        let output = output.map(Output::take);
-        if matches!(&output, SessionOutput::Output(it) if S::is_retryable(it)) {
+        let output = write_keyed(&self.0, key, [home, shard], since, encoded).await?.map(Output::take);
+        if output.as_ref().is_ok_and(S::is_retryable) {
             forget_key(&self.0, key, shard).await;
         }
-        note_refusal(&self.0.map_node, &output);
-        Ok((output, wait))
+        Ok(output.inspect_err(|refusal| self.0.map_node.0.note_refusal(&refusal.error)))
     }
 }
 
@@ -71,15 +66,13 @@ fn write_keyed(
             send_built_in(router, home, 1, it, &[])
         });
         if home != shard
-            && let refused @ (SessionOutput::Refused(_), _) =
-                claim.send(BuiltIn::SecondClaim, send_home).await?
+            && let Err(refusal) = claim.send(BuiltIn::Claim, send_home).await?
         {
-            return Ok(refused);
+            return Ok(Err(refusal));
         }
-        let written =
-            write.send(BuiltIn::SecondWrite, |it| send_built_in(router, shard, since, it, &command)).await?;
+        let written = write.write(|it| send_built_in(router, shard, since, it, &command)).await?;
         // The claims for one full shard would fill all others. If this fails, the claim expires.
-        if home != shard && matches!(written.0, SessionOutput::Refused(TooManyKeys | TooManyKeysOfUser)) {
+        if home != shard && written.as_ref().is_err_and(|it| it.is_at_limit()) {
             let _ = send_home(BuiltIn::Release(key)).await;
         }
         Ok(written)
@@ -94,12 +87,12 @@ async fn send_built_in(
     router: &Router,
     shard: ShardId,
     since: u32,
-    built_in: BuiltIn,
+    built_in: BuiltIn<()>,
     command: &[u8],
-) -> Result<SessionOutput<Output>, WriteError> {
+) -> Result<Outcome<Output>, WriteError> {
     let command = built_in.encode_before(command).map_err(unencodable)?;
     match router.send_to_shard(shard, Request::Command { since, command }).await? {
-        Reply::Output(output) => Ok(output),
+        Reply::Output(output) => Ok(Outcome::of_reply(output)),
         Reply::Undecodable(reason) => Err(WriteError::Rejected { reason }),
         _ => Err(WriteError::Unknown),
     }

@@ -10,7 +10,7 @@ use crate::{
     error::{SessionError, WriteError, wording::cannot_decode},
     message::{Envelope, ShardMessage},
     runtime::{Affinity, Permit},
-    sessions::{SessionCommand, SessionOutput, built_in::BuiltIn},
+    sessions::{SessionCommand, SessionOutput},
     shards::{
         MAP_GROUP,
         requests::{Input, Outcome, Reply, Request, Target},
@@ -149,9 +149,11 @@ impl Router {
             Ok(write) => write,
             Err(error) => return Ok(Reply::Undecodable(cannot_decode(self.groups.id(), &error.to_string()))),
         };
-        let outcome = match BuiltIn::begins(&command) {
-            true => self.application.submit_encoded(replica, None, target.shard, since, &command).await,
-            false => super::write(replica, target.shard, write).await,
+        let outcome = match write {
+            SessionCommand::BuiltIn(_) => {
+                self.application.submit_encoded(replica, None, target.shard, since, &command).await
+            }
+            write => super::write(replica, target.shard, write).await,
         };
         match outcome {
             Err(error @ WriteError::Malformed) => {

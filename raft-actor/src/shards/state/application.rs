@@ -56,7 +56,7 @@ pub(crate) trait Application: Send + Sync {
         term: Option<Term>,
         command: GroupCommand<SessionCommand<Input>>,
     ) -> BoxFuture<'static, Outcome>;
-    /// Does the same with an encoded write. A built-in command has no other form.
+    /// Does the same with an encoded write.
     fn submit_encoded(
         &self,
         replica: &Node<Untyped>,

@@ -9,17 +9,18 @@ use std::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::shard::{Applied, Shard, to_bytes};
+use super::shard::{Shard, to_bytes};
 use crate::{
     entry::SnapshotView,
     node::{Impairment, ImpairmentWatch},
+    replica::single_entry::Applied,
     sessions::{SessionCommand, SessionOutput, SessionTable, Sessions},
     shards::{
         Sharded, checksum,
         requests::{CopyInfo, Input, Output, Owner, Reply},
     },
     state_machine::{
-        Allowance, Batch, BatchStateMachine, Digest, Encoding, FeedView, Position, Records,
+        Allowance, Batch, BatchStateMachine, Digest, Encoding, FeedView, MachineInfo, Position, Records,
         StateMachineError, discard, encode, guarded, outbox_of, outside_command,
     },
     types::{ClusterTime, GroupId, LogIndex, ShardId},
@@ -505,8 +506,15 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
     type Output = Reply<S::Output, S::Answer>;
 
     const ENCODING: Encoding = S::ENCODING;
-    const RESTORES_ATOMICALLY: bool = true;
-    const RECEIVES_SKIPPED_COMMANDS: bool = true;
+    const INFO: MachineInfo = MachineInfo {
+        restores_atomically: true,
+        receives_skipped_commands: true,
+        application_part: |command| (Sessions::<S>::INFO.application_part)(write_in(command)?),
+        // A write can reach the log before its shard exists. A snapshot at that entry would lack the shard.
+        needs_creation: |command| write_in(command).is_some(),
+        is_built_in: |command| write_in(command).is_some_and(Sessions::<S>::INFO.is_built_in),
+        ..MachineInfo::DEFAULT
+    };
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, Shards<S>>) -> Result<(), StateMachineError> {
         while let Some((at, command)) = batch.next_entry()? {
@@ -540,19 +548,6 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
             batch.reply(reply);
         }
         Ok(())
-    }
-
-    fn application_part(command: &[u8]) -> Option<&[u8]> {
-        Sessions::<S>::application_part(write_in(command)?)
-    }
-
-    /// A write can reach the log before its shard exists. A snapshot at that entry would lack the shard.
-    fn needs_creation(command: &[u8]) -> bool {
-        write_in(command).is_some()
-    }
-
-    fn is_built_in(command: &[u8]) -> bool {
-        write_in(command).is_some_and(Sessions::<S>::is_built_in)
     }
 
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {

@@ -4,12 +4,10 @@ use std::io;
 
 use crate::{
     entry::{SnapshotMeta, SnapshotView},
+    replica::single_entry::{Applied, apply_entry},
     sessions::{SessionCommand, SessionOutput, Sessions},
     shards::Sharded,
-    state_machine::{
-        Batch, BatchEntry, BatchSource, BatchStateMachine, Position, RecordChange, Records,
-        StateMachineError, position_record,
-    },
+    state_machine::{BatchStateMachine, Position, Records, StateMachineError, position_record},
     types::{ClusterTime, LogId, LogIndex, Term},
 };
 
@@ -40,9 +38,7 @@ impl<S: Sharded> Shard<S> {
         self.index = self.index.next();
         self.idle_entries = if command.is_some() { 0 } else { self.idle_entries + 1 };
         let at = Position { id: LogId::new(Term(generation), self.index), time: self.time, ..at };
-        let mut single = SingleEntry { entry: Some((at, command)), encoded, output: None };
-        self.machine.apply_batch(&mut Batch::new(&mut single))?;
-        Ok(single.output)
+        apply_entry(&mut self.machine, (at, command), encoded)
     }
 
     pub(super) fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
@@ -136,38 +132,4 @@ pub(super) fn to_bytes(view: SnapshotView) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     view(&mut bytes)?;
     Ok(bytes)
-}
-
-pub(super) enum Applied<O> {
-    Output(O),
-    Skipped { is_in_session: bool },
-}
-
-/// A batch with one entry.
-struct SingleEntry<'a, M: BatchStateMachine> {
-    entry: Option<BatchEntry<M>>,
-    encoded: &'a [u8],
-    output: Option<Applied<M::Output>>,
-}
-
-impl<M: BatchStateMachine> BatchSource<M> for SingleEntry<'_, M> {
-    fn next_entry(&mut self) -> Result<Option<BatchEntry<M>>, StateMachineError> {
-        Ok(self.entry.take())
-    }
-
-    fn reply(&mut self, output: M::Output) {
-        self.output = Some(Applied::Output(output));
-    }
-
-    fn refuse(&mut self, is_in_session: bool) {
-        self.output = Some(Applied::Skipped { is_in_session });
-    }
-
-    fn encoded_command(&self) -> &[u8] {
-        self.encoded
-    }
-
-    fn records(&mut self) -> Vec<RecordChange> {
-        Vec::new()
-    }
 }

@@ -117,6 +117,10 @@ impl RemoteConnection {
             SessionCommand::OpenNamed { ref name, client, limits } => {
                 return Err(OpenSession { name: Some(name.clone()), client, limits: Some(limits) });
             }
+            SessionCommand::BuiltIn(_) => {
+                let bytes = Err("only a node can submit a command of the framework".into());
+                return Ok((self.node.headers(), Body { encoding: S::ENCODING, bytes }));
+            }
             SessionCommand::WithoutSession(ref command) => (self.node.headers(), command),
             SessionCommand::InSession { session, sequence, ref command, .. }
                 if let Some(login) = &self.node.shared.login =>

@@ -8,8 +8,8 @@ use std::{io, marker::PhantomData, sync::Arc};
 use raft_actor::{
     Batch, BatchStateMachine, ClusterTime, Digest, Encoding, FeedView, Queries, SnapshotView,
     StateMachineError,
-    internal::{KeyRecords, build_of, outside_command, position_in},
-    state_machine::{RecordChange, Records, SharedMonitor},
+    internal::{Backend, KeyRecords, MachineInfo, SharedMonitor, build_of, outside_command, position_in},
+    state_machine::{RecordChange, Records},
 };
 
 use super::{
@@ -258,7 +258,12 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
     type Output = S::Output;
 
     const ENCODING: Encoding = Encoding::MessagePack;
-    const LOGS_REQUESTS: bool = true;
+    const INFO: MachineInfo = MachineInfo {
+        logs_requests: true,
+        key_records: KeyRecords::Packed,
+        outbox_names: || Schema(S::TABLES).outboxes().map(|outbox| outbox.identity().0).collect(),
+        ..MachineInfo::DEFAULT
+    };
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, Self>) -> Result<(), StateMachineError> {
         let (mut deadline, mut has_new_version) = (self.latest.deadline, false);
@@ -314,35 +319,8 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
         }
     }
 
-    fn return_to_last_commit(&mut self) -> Result<Option<Records>, StateMachineError> {
-        // The failed batch has aborted the pending transaction.
-        self.latest = Latest::load::<S>(&self.latest.database)?;
-        Ok(Some(self.latest.database.records()?))
-    }
-
-    fn key_records(&self) -> KeyRecords {
-        KeyRecords::Packed
-    }
-
-    fn database_monitor(&self) -> Option<SharedMonitor> {
-        Some(self.monitor.clone())
-    }
-
-    fn rewrite_database(&mut self) -> Result<(), StateMachineError> {
-        if !self.monitor.needs_rewrite() {
-            return Ok(());
-        }
-        if self.directory.is_unmarked() {
-            return Err("the directory has changed; mount its volume again".into());
-        }
-        let old = self.latest.database.clone();
-        let view = View::frozen(&old, Schema(S::TABLES))?;
-        let (mut rows, is_checked) = (view.scan(&[], None)?, old.checked_build() == self.directory.build);
-        let mut next_row =
-            || Ok(rows.find(|row| !row.as_ref().is_ok_and(|it| it.0 == CAPACITIES_KEY)).transpose()?);
-        self.replace(&old.records()?, (old.size().in_pages, is_checked), &old.capacities(), &mut next_row)?;
-        tracing::warn!("this node has replaced the file of its database with a new one");
-        Ok(())
+    fn backend(&mut self) -> Option<&mut dyn Backend> {
+        Some(self)
     }
 
     fn sync(&mut self) -> Result<(), StateMachineError> {
@@ -401,16 +379,41 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
         self.latest.queues.of_kind(Kind::Outbox)
     }
 
-    fn outbox_names() -> Vec<&'static str> {
-        Schema(S::TABLES).outboxes().map(|outbox| outbox.identity().0).collect()
-    }
-
     fn named_outbox(&self, name: &str) -> Option<FeedView<'_>> {
         self.latest.queues.outbox(name)
     }
 
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
         self.write(|tables| Ok(S::raise_counters(tables, floor).map(|()| Vec::new())?))
+    }
+}
+
+impl<S: Store> Backend for StoreMachine<S> {
+    fn monitor(&self) -> Option<SharedMonitor> {
+        Some(self.monitor.clone())
+    }
+
+    fn roll_back(&mut self) -> Result<(), StateMachineError> {
+        // The failed batch has aborted the pending transaction.
+        self.latest = Latest::load::<S>(&self.latest.database)?;
+        Ok(())
+    }
+
+    fn rewrite(&mut self) -> Result<(), StateMachineError> {
+        if !self.monitor.needs_rewrite() {
+            return Ok(());
+        }
+        if self.directory.is_unmarked() {
+            return Err("the directory has changed; mount its volume again".into());
+        }
+        let old = self.latest.database.clone();
+        let view = View::frozen(&old, Schema(S::TABLES))?;
+        let (mut rows, is_checked) = (view.scan(&[], None)?, old.checked_build() == self.directory.build);
+        let mut next_row =
+            || Ok(rows.find(|row| !row.as_ref().is_ok_and(|it| it.0 == CAPACITIES_KEY)).transpose()?);
+        self.replace(&old.records()?, (old.size().in_pages, is_checked), &old.capacities(), &mut next_row)?;
+        tracing::warn!("this node has replaced the file of its database with a new one");
+        Ok(())
     }
 }
 

@@ -10,9 +10,9 @@ use std::{
 };
 
 use raft_actor::{
-    BatchStateMachine, Encoding, NodeId, SnapshotView,
+    Encoding, NodeId, SnapshotView,
     internal::{
-        DatabaseFailure,
+        Backend, DatabaseFailure,
         offline::{EventKey, Origin, Replayer, replayer, waiting_events},
     },
     state_machine::Records,
@@ -55,7 +55,7 @@ impl Tables {
     pub(crate) fn of<S: Store>() -> Tables {
         let replayer = |place: &Place| {
             let machine = StoreMachine::<S>::open(place, None)?;
-            match machine.database_monitor().and_then(|it| it.failure()) {
+            match machine.monitor().and_then(|it| it.failure()) {
                 Some(DatabaseFailure::Damaged(reason) | DatabaseFailure::Broken(reason)) => {
                     Err(format!("cannot read the database ({reason}); copy it while the node is stopped")
                         .into())

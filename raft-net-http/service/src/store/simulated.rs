@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use raft_actor::{
     BatchStateMachine, ClusterId, NodeId, StartError, StateMachineError,
+    internal::{Backend, SharedMonitor},
     runtime::BoxFuture,
-    state_machine::{RecordChange, Records, SharedMonitor},
+    state_machine::{RecordChange, Records},
 };
 use raft_actor_testkit::{
     simulation::{Disk, Simulation, Workload, mixed::Startup},
@@ -52,7 +53,7 @@ impl<S: Store> OwnDatabase for Standalone<S> {
     }
 
     fn monitor(&self) -> Option<SharedMonitor> {
-        self.machine.database_monitor()
+        self.machine.monitor()
     }
 
     fn records(&mut self) -> Result<Option<Records>, StateMachineError> {
@@ -68,7 +69,7 @@ impl<S: Store> OwnDatabase for Standalone<S> {
     }
 
     fn rewrite(&mut self) -> Result<(), StateMachineError> {
-        self.machine.rewrite_database()
+        self.machine.rewrite()
     }
 
     fn prepare_restore(&mut self, records: Records) {

@@ -4,7 +4,10 @@ use std::{fmt, io, sync::Arc};
 
 use raft_actor::{
     BatchStateMachine, ClusterTime, Digest, Encoding, FeedView, LogId, NodeId, Position, SnapshotView,
-    StateMachine, StateMachineError, state_machine::Records, types::Term,
+    StateMachine, StateMachineError,
+    internal::{Backend, MachineInfo},
+    state_machine::Records,
+    types::Term,
 };
 use raft_storage_file::simulated_disk::SimulatedDisk;
 
@@ -101,6 +104,7 @@ impl<S: Store> StateMachine for Standalone<S> {
     type Output = S::Output;
 
     const ENCODING: Encoding = StoreMachine::<S>::ENCODING;
+    const INFO: MachineInfo = StoreMachine::<S>::INFO;
 
     fn apply(&mut self, at: Position, command: S::Command) -> S::Output {
         self.change(at, |tables, at| S::apply(tables, at, command)).unwrap_or_else(StoreError::raise)
@@ -150,7 +154,7 @@ impl<S: Store> StateMachine for Standalone<S> {
     /// Returns `None` if the database has failed.
     fn digest(&self) -> Option<Digest> {
         let value = self.machine.hash(false).map_err(Into::into).and_then(Digest::compute);
-        self.machine.database_monitor()?.failure().is_none().then(|| {
+        self.machine.monitor()?.failure().is_none().then(|| {
             Digest::of_bytes(move |writer| {
                 writer.write_all(&value.map_err(io::Error::other)?.hash.to_le_bytes())
             })
@@ -163,10 +167,6 @@ impl<S: Store> StateMachine for Standalone<S> {
 
     fn outbox_view(&self) -> Option<FeedView<'_>> {
         self.machine.outbox_view()
-    }
-
-    fn outbox_names() -> Vec<&'static str> {
-        StoreMachine::<S>::outbox_names()
     }
 
     fn named_outbox(&self, name: &str) -> Option<FeedView<'_>> {

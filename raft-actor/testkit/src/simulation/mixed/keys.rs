@@ -8,7 +8,11 @@ use super::{
     server::Server,
 };
 use crate::simulation::{Chance, EXACTLY_ONCE, coverage};
-use raft_actor::{WriteError, error::SessionError, internal::KeyedRequest, sessions::SessionOutput};
+use raft_actor::{
+    WriteError,
+    error::SessionError,
+    internal::{KeyRefusal, KeyedRequest},
+};
 
 const REPEATED: &str = "retries that got the first output";
 const RESOLVED: &str = "unknown outcomes resolved by a key";
@@ -52,7 +56,7 @@ impl Cluster<'_> {
         // The next counter is usually in another shard.
         let other = ((counter + 1) % super::counters::KEYS, Bytes::new());
         match server.write_keyed(request(counter, position, 1 << 32 | 1 << 16), other).await {
-            Ok(SessionOutput::Refused(SessionError::KeyReused)) => self.monitor.note(REUSED),
+            Ok(Err(KeyRefusal { error: SessionError::KeyReused, .. })) => self.monitor.note(REUSED),
             Ok(output) => self.monitor.fail(EXACTLY_ONCE, format!("a reused key gets {output:?}")),
             Err(_) => {}
         }
@@ -66,12 +70,12 @@ impl Cluster<'_> {
         let result = server.write_keyed(request(counter, position, 0), (counter, padding)).await;
         let calls = &mut self.history.borrow_mut()[counter as usize];
         match (&result, calls.keyed[position].count) {
-            (Ok(SessionOutput::Output(count)), None) => {
+            (Ok(Ok(count)), None) => {
                 calls.keyed[position].count = Some(*count);
                 calls.responses.push((began, self.runtime.now().0, *count, true));
                 self.monitor.note(if is_retry { RESOLVED } else { coverage::ACKNOWLEDGED });
             }
-            (Ok(SessionOutput::Output(count)), Some(first)) if *count == first => self.monitor.note(REPEATED),
+            (Ok(Ok(count)), Some(first)) if *count == first => self.monitor.note(REPEATED),
             (Ok(output), first) => self
                 .monitor
                 .fail(EXACTLY_ONCE, format!("a write of key {counter} gets {first:?}, and then {output:?}")),

@@ -35,13 +35,12 @@ use raft_actor::{
     SerdeMachine, Sessions, ShardedNode, ShutdownOutcome, StartError, WriteError,
     core::{Effect, Input, Raft},
     internal::{
-        KeyedRequest,
+        KeyRefusal, KeyedRequest,
         joining::{Admission, admit, ask_to_join},
     },
     node::{AnyNode, Survey},
     observer::{Observer, Step},
     runtime::{Affinity, BoxFuture, SharedRuntime, sleep, timeout},
-    sessions::SessionOutput,
     shards::{MAP_GROUP, MapChange, shard_of},
     transport::{Inbox, Transport},
     types::{Role, Time},
@@ -392,10 +391,10 @@ impl Server {
         &self,
         request: KeyedRequest,
         command: (u8, Bytes),
-    ) -> Result<SessionOutput<i64>, WriteError> {
+    ) -> Result<Result<i64, KeyRefusal>, WriteError> {
         let write = async move |application| match application {
             Application::Stored(node) => node.increment_once(request, command).await,
-            Application::Sharded(_, node) => node.write_keyed(request, command).await.map(|it| it.0),
+            Application::Sharded(_, node) => node.write_keyed(request, command).await,
             Application::Plain(_) | Application::Witness => Err(WriteError::Stopped),
         };
         self.call(write).await.unwrap_or(Err(WriteError::Unknown))

@@ -7,7 +7,7 @@ use super::counters::Query;
 use crate::stored::SimulatedStore;
 use raft_actor::{
     BatchStateMachine, Consistency, Node, Queries, Sessions, WriteError,
-    internal::KeyedRequest,
+    internal::{KeyRefusal, KeyedRequest},
     sessions::{SessionCommand, SessionOutput},
 };
 
@@ -32,7 +32,7 @@ pub(super) trait StoredNode: Send + Sync {
         &self,
         _: KeyedRequest,
         _: (u8, Bytes),
-    ) -> Result<SessionOutput<i64>, WriteError> {
+    ) -> Result<Result<i64, KeyRefusal>, WriteError> {
         unreachable!("only a node with sessions has keys")
     }
 }
@@ -72,7 +72,7 @@ impl<M: BatchStateMachine<Command = (u8, Bytes), Output = i64>> StoredNode for W
         &self,
         request: KeyedRequest,
         command: (u8, Bytes),
-    ) -> Result<SessionOutput<i64>, WriteError> {
-        self.0.write_keyed(request, command).await.map(|it| it.0)
+    ) -> Result<Result<i64, KeyRefusal>, WriteError> {
+        self.0.write_keyed(request, command).await
     }
 }

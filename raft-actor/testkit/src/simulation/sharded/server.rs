@@ -133,5 +133,6 @@ fn convert_write<W: ShardedWorkload, S: Sharded>(
         SessionCommand::InSession { session, sequence, lowest_awaited, command } => {
             SessionCommand::InSession { session, sequence, lowest_awaited, command: convert(command)? }
         }
+        SessionCommand::BuiltIn(_) => unreachable!("no client can create a built-in command"),
     })
 }

@@ -134,6 +134,7 @@ impl<'a, W: Workload> Checker<'a, W> {
                 let output = self.machine.apply(at, command);
                 return observed.map_or(Ok(()), |observed| check_write(observed, id, &output));
             }
+            SessionCommand::BuiltIn(_) => unreachable!("a `Simulation` has neither keys nor deliveries"),
             SessionCommand::Open(_) => {
                 self.sessions.insert(id.index.0, Session::default());
                 return Ok(());

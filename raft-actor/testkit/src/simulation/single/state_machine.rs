@@ -12,10 +12,10 @@ use crate::{
 };
 use raft_actor::{
     entry::{Payload, SnapshotView},
+    internal::Backend,
     sessions::{SessionCommand, SessionOutput, SessionTable, Sessions},
     state_machine::{
-        Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, RecordChange, Records, SharedMonitor,
-        StateMachineError,
+        Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, RecordChange, Records, StateMachineError,
     },
     types::{ClusterTime, LogId, LogIndex},
 };
@@ -101,12 +101,8 @@ impl<W: Workload> BatchStateMachine for MonitoredStateMachine<W> {
         Ok(Some(records))
     }
 
-    fn database_monitor(&self) -> Option<SharedMonitor> {
-        self.sessions.database_monitor()
-    }
-
-    fn rewrite_database(&mut self) -> Result<(), StateMachineError> {
-        self.sessions.rewrite_database()
+    fn backend(&mut self) -> Option<&mut dyn Backend> {
+        self.sessions.backend()
     }
 
     fn sync(&mut self) -> Result<(), StateMachineError> {

@@ -6,7 +6,7 @@ use std::{
     ops::{Deref, DerefMut},
 };
 
-use super::SessionTable;
+use super::sessions::SessionTable;
 use crate::state_machine::{KeyRecords, Records, StateMachineError};
 
 /// A session table for generic types. Every crate that drops a plain table compiles the drop of all its maps.

@@ -3,6 +3,7 @@
 pub(super) mod receipts;
 pub(super) mod stored;
 pub(super) mod table;
+mod writes;
 
 use std::time::Duration;
 
@@ -36,7 +37,7 @@ pub struct KeyedRequest {
 
 /// A key as the log contains it. It has the limits of the node that has received the request, so that all
 /// replicas use the same ones.
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeyUse {
     id: KeyId,
     user: User,
@@ -86,7 +87,7 @@ pub(crate) struct Attempts {
 }
 
 /// The key of an entry, with the rules of release 0.1.4 or with today's.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LoggedKey {
     First(KeyUse),
     Second(KeyUse),
@@ -96,6 +97,11 @@ impl LoggedKey {
     pub(crate) fn key(&self) -> &KeyUse {
         let (LoggedKey::First(key) | LoggedKey::Second(key)) = self;
         key
+    }
+
+    /// In release 0.1.4, the build that applies a write decides whether to store its key.
+    pub(super) fn keeps_retryable_output(&self) -> bool {
+        matches!(self, LoggedKey::Second(_))
     }
 
     /// Every replica applies these rules, so they must never change. All releases compute the same lower

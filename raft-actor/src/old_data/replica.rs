@@ -11,9 +11,10 @@ use serde::Deserialize;
 
 use crate::{
     error::SessionError,
-    sessions::{
-        SessionCommand, SessionId, SessionLimits, SessionOutput,
-        table::{Admission, Answers, Session, SessionTable, WriteId, read_encoded},
+    replica::{
+        apply::{Admission, Retries},
+        command::{SessionCommand, SessionId, SessionLimits, SessionOutput},
+        sessions::{Answers, Session, SessionTable, WriteId, read_encoded},
     },
     state_machine::{Position, StateMachineError},
     types::{LogId, LogIndex, Term},
@@ -89,7 +90,7 @@ impl SessionTable {
         SessionTable::of_snapshot(sessions.collect())
     }
 
-    /// Like [`SessionTable::admit`]. All entries have the time 0, so no session expires, and `by_expiry` is
+    /// Decides about a command. All entries have the time 0, so no session expires, and `by_expiry` is
     /// sorted by the last use.
     #[cold]
     pub(crate) fn admit_first_layout<C, O>(
@@ -98,7 +99,9 @@ impl SessionTable {
         command: SessionCommand<C>,
     ) -> Admission<C, O> {
         match command {
-            SessionCommand::WithoutSession(command) => return Admission::Apply { command, write: None },
+            SessionCommand::WithoutSession(command) => {
+                return Admission::Apply(command, Retries::Unrecognized);
+            }
             SessionCommand::Open(limits) => {
                 self.end_oldest_while(&|count, _| count >= limits.sessions_max);
                 self.insert(SessionId(at.id.index.0), Session::new(at, limits));
@@ -109,12 +112,13 @@ impl SessionTable {
             SessionCommand::InSession { session, sequence, lowest_awaited, command } => {
                 let write = WriteId { session, sequence, lowest_awaited, encoding: at.encoding };
                 if self.use_now(at, write).is_some_and(|session| accepts(session, sequence)) {
-                    return Admission::Apply { command, write: Some(write) };
+                    return Admission::Apply(command, Retries::Session(write));
                 }
             }
+            SessionCommand::BuiltIn(_) => {}
         }
         // No client waits for this output, because an earlier process has accepted the command.
-        Admission::Answered(SessionOutput::Refused(SessionError::AnswerGone))
+        Admission::Reply(SessionOutput::Refused(SessionError::AnswerGone))
     }
 
     /// Ends sessions while `condition` holds for their number and for the last use of the oldest one.

@@ -6,8 +6,7 @@
 
 use bytes::Bytes;
 
-use super::{Sequences, Session, SessionTable, WriteId};
-use crate::sessions::{ANSWER_OVERHEAD, SessionId};
+use super::{ANSWER_OVERHEAD, Sequences, Session, SessionId, SessionTable, WriteId};
 
 impl SessionTable {
     /// Stores an output. The other sessions may keep `budget` bytes of outputs, and use as much memory again

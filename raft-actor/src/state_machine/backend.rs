@@ -1,10 +1,25 @@
-//! How a node watches the database of its state machine. This is public only for the store of `raft-service`.
+//! What a node needs from a database that survives failed commands, damage and a full disk. This is public only
+//! for our store.
 
 #![allow(missing_docs, reason = "the module is no part of the stable API")]
 
 use std::sync::Arc;
 
+use super::StateMachineError;
 use crate::error::SnapshotError;
+
+/// The database below a state machine. A state in memory has none, nor does an application's own database.
+pub trait Backend {
+    /// Every call returns the same monitor.
+    fn monitor(&self) -> Option<SharedMonitor>;
+
+    /// Returns to the last commit after a failed batch. The node then calls `load_records` again. An error
+    /// means that the disk has failed.
+    fn roll_back(&mut self) -> Result<(), StateMachineError>;
+
+    /// Copies the database to a new file if its monitor still asks for this. An error changes nothing.
+    fn rewrite(&mut self) -> Result<(), StateMachineError>;
+}
 
 pub type SharedMonitor = Arc<dyn DatabaseMonitor>;
 
@@ -23,7 +38,7 @@ pub trait DatabaseMonitor: Send + Sync + 'static {
     /// Returns a warning if a routine step would not fit on the disk.
     fn space_warning(&self) -> Option<String>;
 
-    /// Makes the next call of `BatchStateMachine::rewrite_database` copy the database.
+    /// Makes the next call of [`Backend::rewrite`] copy the database.
     fn request_rewrite(&self) {}
 
     /// Does the same as `BatchStateMachine::sync`, between two batches, but leaves the fsync to
@@ -55,6 +70,6 @@ pub struct DatabaseWork {
     pub is_pass_complete: bool,
     /// Whether the next call should follow at once.
     pub has_more: bool,
-    /// Whether the node should call `BatchStateMachine::rewrite_database`.
+    /// Whether the node should call [`Backend::rewrite`].
     pub needs_rewrite: bool,
 }

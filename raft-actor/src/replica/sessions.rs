@@ -10,25 +10,38 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use smallvec::SmallVec;
 
 use super::{
-    ALL_ANSWER_BYTES_MAX, ANSWER_OVERHEAD, SessionCommand, SessionId, SessionLimits, SessionOutput,
+    command::{SessionId, SessionLimits},
     keys::{
         receipts::Receipt,
         stored::{CHUNK_PREFIX, read_receipts},
         table::KeyTable,
     },
+    outcome::{Earlier, LOG_TARGET, SKIPPED, explain_output},
 };
 use crate::{
     error::SessionError,
-    old_data::state_machine::Layout,
     state_machine::{Encoding, KeyRecords, Position, RecordChange, Records, StateMachineError},
     stored::{decode_stored, unknown_format},
     types::{ClusterTime, LogIndex},
 };
 
 mod erasure;
-pub(super) mod keyed;
 mod output_cache;
 pub(crate) mod saved;
+
+/// Maximum size of the outputs that all sessions together keep, in bytes. Each output counts for its encoded
+/// size plus 64 bytes.
+///
+/// If the outputs are larger, the cluster deletes those of the sessions that would expire first. A single
+/// session can exceed this limit if its own limits allow it. In named sessions, only the encoded size counts.
+/// The limit is a constant, because every node must delete the same outputs.
+///
+/// With postcard, the limit applies to each shard. With [`Encoding::MessagePack`], the shards of a group
+/// share it, but each gets at least 1 MiB. The encoded sizes and the 64 bytes then have separate limits.
+pub const ALL_ANSWER_BYTES_MAX: u64 = 64 << 20;
+
+/// How many bytes an output counts for, in addition to its size.
+const ANSWER_OVERHEAD: u64 = 64;
 
 /// The numbers of a write in a session.
 #[derive(Clone, Copy)]
@@ -39,26 +52,6 @@ pub(crate) struct WriteId {
     /// The encoding in which the session stores the output.
     pub(crate) encoding: Encoding,
 }
-
-/// The decision about a command.
-pub(crate) enum Admission<C, O> {
-    /// The state machine applies it. If it is in a session, `write` contains its numbers.
-    Apply { command: C, write: Option<WriteId> },
-    /// The state machine does not receive it.
-    Answered(SessionOutput<O>),
-    /// The cluster has skipped an earlier attempt of this write.
-    Skipped,
-}
-
-/// The result of the earlier attempts of a write.
-enum Earlier<O> {
-    None,
-    Skipped,
-    Output(O),
-}
-
-/// Takes the place of the output of a skipped write. No MessagePack value begins with the first byte.
-pub const SKIPPED: &[u8] = b"\xc1\xffraft-actor:skipped";
 
 /// All open sessions and idempotency keys, with the outputs that they keep. The table is part of the
 /// replicated state, so every node must change it in the same way.
@@ -124,8 +117,8 @@ type Sequences = SmallVec<[u64; 2]>;
 /// The client of a named session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Owner {
-    name: String,
-    client: u64,
+    pub(super) name: String,
+    pub(super) client: u64,
 }
 
 /// A record in a database: an output with this sequence number, or the other data of the session.
@@ -186,26 +179,13 @@ fn read_sessions(
     SessionTable::of_snapshot(sessions.ok_or_else(unknown)?)
 }
 
-/// Decodes a stored output. The error contains the reason, unless the session has not kept the output.
-fn decode_output<O: Serialize + DeserializeOwned>(
-    encoding: Encoding,
-    answer: &[u8],
-) -> Result<O, Option<String>> {
-    encoding.decode(answer).map_err(|error| (!answer.is_empty()).then(|| explain_output("decode", &error)))
-}
-
-fn explain_output(verb: &str, error: &StateMachineError) -> String {
-    let advice: &str = match error.is::<postcard::Error>() {
-        true => "; if postcard does not support the type, set `ENCODING` to `Encoding::MessagePack`",
-        false => "",
-    };
-    format!("cannot {verb} the output: {error}{advice}")
-}
-
 /// Logs the reason, for which [`SessionError::AnswerGone`] has no field.
 fn log_lost_output(WriteId { session, sequence, .. }: WriteId, reason: &str) {
     // The reason can quote a client's text, so it is escaped.
-    tracing::warn!(%session, sequence, ?reason, "a write was applied, but a retry cannot return its output");
+    tracing::warn!(
+        target: LOG_TARGET, %session, sequence, ?reason,
+        "a write was applied, but a retry cannot return its output"
+    );
 }
 
 impl SessionTable {
@@ -335,42 +315,8 @@ impl SessionTable {
         self.keys.end_batch();
     }
 
-    /// Decides whether the state machine applies a command. `encoding` is that of the state machine.
-    pub(super) fn admit<C, O: Serialize + DeserializeOwned>(
-        &mut self,
-        at: Position,
-        encoding: Encoding,
-        command: SessionCommand<C>,
-    ) -> Admission<C, O> {
-        if at.layout == Layout::First {
-            return self.admit_first_layout(at, command);
-        }
-        let output = match command {
-            SessionCommand::WithoutSession(command) => return Admission::Apply { command, write: None },
-            SessionCommand::Open(limits) => {
-                self.open(at, limits).map_or_else(SessionOutput::Refused, SessionOutput::Opened)
-            }
-            SessionCommand::OpenNamed { name, client, limits } => {
-                match self.open_named(at, Owner { name, client }, limits) {
-                    Ok((session, false)) => SessionOutput::Opened(session),
-                    Ok((session, true)) => SessionOutput::Resumed(session),
-                    Err(error) => SessionOutput::Refused(error),
-                }
-            }
-            SessionCommand::InSession { session, sequence, lowest_awaited, command } => {
-                let write = WriteId { session, sequence, lowest_awaited, encoding: at.encoding };
-                match self.earlier_answer(at, encoding, write) {
-                    Ok(Earlier::None) => return Admission::Apply { command, write: Some(write) },
-                    Ok(Earlier::Skipped) => return Admission::Skipped,
-                    Ok(Earlier::Output(output)) => SessionOutput::Output(output),
-                    Err(error) => SessionOutput::Refused(error),
-                }
-            }
-        };
-        Admission::Answered(output)
-    }
-
-    fn earlier_answer<O: Serialize + DeserializeOwned>(
+    /// `encoding` is that of the state machine.
+    pub(super) fn earlier_answer<O: Serialize + DeserializeOwned>(
         &mut self,
         at: Position,
         encoding: Encoding,
@@ -380,10 +326,7 @@ impl SessionTable {
         let session = self.use_now(at, write).ok_or(SessionError::SessionExpired)?;
         // A write that was applied before is not applied again (thesis §6.3).
         if let Some(answer) = session.answers.get(&write.sequence) {
-            if answer == SKIPPED {
-                return Ok(Earlier::Skipped);
-            }
-            return decode_output(encoding, answer).map(Earlier::Output).map_err(|reason| {
+            return Earlier::of(encoding, answer).map_err(|reason| {
                 if let Some(reason) = reason {
                     log_lost_output(write, &reason);
                 }
@@ -403,13 +346,11 @@ impl SessionTable {
         session: SessionId,
         sequence: u64,
     ) -> Option<String> {
-        decode_output::<O>(encoding, self.sessions.get(&session)?.answers.get(&sequence)?).err()?
+        Earlier::<O>::of(encoding, self.sessions.get(&session)?.answers.get(&sequence)?).err()?
     }
 
-    /// Stores the output of a write, if the write is in a session. `budget` replaces
-    /// [`ALL_ANSWER_BYTES_MAX`] for writes in MessagePack.
-    pub(super) fn applied(&mut self, write: Option<WriteId>, output: &impl Serialize, budget: u64) {
-        let Some(write) = write else { return };
+    /// Stores the output of a write. `budget` replaces [`ALL_ANSWER_BYTES_MAX`] for writes in MessagePack.
+    pub(super) fn applied(&mut self, write: WriteId, output: &impl Serialize, budget: u64) {
         // The first attempt still returns its output, and a repeated attempt reports that the output is gone.
         let answer: Bytes = write.encoding.encode(output).unwrap_or_else(|error| {
             log_lost_output(write, &explain_output("encode", &error));
@@ -424,12 +365,11 @@ impl SessionTable {
         }
     }
 
-    /// Records that a write is skipped, so that no other attempt of it is applied.
     pub(super) fn skipped(&mut self, write: WriteId) {
         self.change(write.session, |session| session.keep(write, Bytes::from_static(SKIPPED)));
     }
 
-    fn open(&mut self, at: Position, limits: SessionLimits) -> Result<SessionId, SessionError> {
+    pub(super) fn open(&mut self, at: Position, limits: SessionLimits) -> Result<SessionId, SessionError> {
         self.end_expired(at.time);
         self.end_surplus(at.id.index, limits)?;
         let id = SessionId(at.id.index.0);
@@ -439,7 +379,7 @@ impl SessionTable {
 
     /// Opens the session of this name, or continues it under a new id. Also returns whether it contains
     /// earlier writes.
-    fn open_named(
+    pub(super) fn open_named(
         &mut self,
         at: Position,
         owner: Owner,

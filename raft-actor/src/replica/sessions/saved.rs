@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Owner, Session, SessionId, SessionLimits, SessionTable};
 use crate::{
-    sessions::keys::{receipts::Receipt, table::KeyTable},
+    replica::keys::{receipts::Receipt, table::KeyTable},
     types::{ClusterTime, LogIndex},
 };
 

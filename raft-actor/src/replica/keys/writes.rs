@@ -1,0 +1,69 @@
+//! What the commands with an idempotency key do to the table.
+
+use bytes::Bytes;
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{KeyUse, LoggedKey, receipts::Receipt, table::KeyTable};
+use crate::{
+    error::SessionError,
+    replica::outcome::{Earlier, LOG_TARGET, Outcome, SKIPPED, explain_output},
+    state_machine::{BatchStateMachine, Encoding, Position},
+    types::ClusterTime,
+};
+
+impl KeyTable {
+    /// Fails if the key belongs to another request, or if it is new and there is no room for it.
+    pub(in crate::replica) fn earlier_output<O: Serialize + DeserializeOwned>(
+        &mut self,
+        now: ClusterTime,
+        encoding: Encoding,
+        key: &LoggedKey,
+    ) -> Result<Earlier<O>, SessionError> {
+        let Some(stored) = self.earlier(now, key)? else { return Ok(Earlier::None) };
+        Earlier::of(encoding, stored).map_err(output_is_gone)
+    }
+
+    /// Stores a key without an output. A retry renews it, because its write may be applied only now.
+    pub(crate) fn claim<O>(&mut self, now: ClusterTime, key: &LoggedKey) -> Outcome<O> {
+        if let Err(refusal) = self.earlier(now, key) {
+            return Outcome::Refused(refusal);
+        }
+        self.record(now, key.key(), &[], u64::MAX);
+        Outcome::Done
+    }
+
+    /// If the key stays although its output is retryable, returns its expiry. So this build's
+    /// `is_retryable` decides only the response, and never the state. Otherwise, returns the wait for room.
+    pub(crate) fn forget_retryable<S: BatchStateMachine>(
+        &mut self,
+        now: ClusterTime,
+        key: &KeyUse,
+        expires: ClusterTime,
+    ) -> Outcome<S::Output> {
+        let is_retryable =
+            |it: &Receipt<'_>| S::ENCODING.decode(it.output()).is_ok_and(|it| S::is_retryable(&it));
+        match self.forget(now, key, expires).filter(|it| it.output() != SKIPPED && is_retryable(it)) {
+            Some(receipt) => Outcome::Expires(receipt.expires()),
+            None => Outcome::Wait(self.time_until_room(now, key)),
+        }
+    }
+
+    pub(crate) fn applied(&mut self, at: Position, key: &KeyUse, output: &impl Serialize, budget: u64) {
+        let stored: Bytes = at.encoding.encode(output).unwrap_or_else(|error| {
+            output_is_gone(Some(explain_output("encode", &error)));
+            Bytes::new()
+        });
+        self.record(at.time, key, &stored, budget);
+    }
+}
+
+fn output_is_gone(reason: Option<String>) -> SessionError {
+    if let Some(reason) = reason {
+        // The reason can quote a client's text, so it is escaped.
+        tracing::warn!(
+            target: LOG_TARGET, ?reason,
+            "a write with a key was applied, but a retry cannot return its output"
+        );
+    }
+    SessionError::AnswerGone
+}

@@ -1,0 +1,56 @@
+//! The results of commands, and the outputs that sessions and keys store for retries.
+
+use std::time::Duration;
+
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::{
+    error::SessionError,
+    state_machine::{Encoding, StateMachineError},
+    types::ClusterTime,
+};
+
+/// Users' log filters name this target.
+pub(super) const LOG_TARGET: &str = "raft_actor::sessions::table";
+
+/// Takes the place of the output of a skipped write. No MessagePack value begins with the first byte.
+pub const SKIPPED: &[u8] = b"\xc1\xffraft-actor:skipped";
+
+/// The result of a built-in command.
+pub(crate) enum Outcome<O> {
+    /// The output of the application's command, from this attempt or an earlier one.
+    Output(O),
+    /// This attempt was not applied.
+    Refused(SessionError),
+    Done,
+    /// How long it takes until there is room for the key.
+    Wait(Duration),
+    /// When the key expires that has a retryable output.
+    Expires(ClusterTime),
+}
+
+/// What the earlier attempts of a write have done.
+pub(super) enum Earlier<O> {
+    None,
+    Skipped,
+    Output(O),
+}
+
+impl<O: Serialize + DeserializeOwned> Earlier<O> {
+    /// Reads a stored output. The error contains the reason, unless the output was not kept.
+    pub(super) fn of(encoding: Encoding, stored: &[u8]) -> Result<Earlier<O>, Option<String>> {
+        if stored == SKIPPED {
+            return Ok(Earlier::Skipped);
+        }
+        let explain = |error| (!stored.is_empty()).then(|| explain_output("decode", &error));
+        encoding.decode(stored).map(Earlier::Output).map_err(explain)
+    }
+}
+
+pub(super) fn explain_output(verb: &str, error: &StateMachineError) -> String {
+    let advice: &str = match error.is::<postcard::Error>() {
+        true => "; if postcard does not support the type, set `ENCODING` to `Encoding::MessagePack`",
+        false => "",
+    };
+    format!("cannot {verb} the output: {error}{advice}")
+}

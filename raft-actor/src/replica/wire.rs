@@ -1,0 +1,122 @@
+//! The bytes of commands in the log, and of their outcomes between nodes. Releases have written and read them,
+//! so they never change. Only this file knows their spellings.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
+
+use super::{
+    command::{BuiltIn, BuiltInCommand, SessionCommand, SessionId, SessionOutput},
+    keys::{KeyUse, LoggedKey},
+    outcome::Outcome,
+};
+use crate::{state_machine::StateMachineError, types::ClusterTime};
+
+/// Begins a built-in command. It follows the variants of a [`SessionCommand`] that serde writes.
+const TAG: u8 = 4;
+
+/// Follows the tag. Add new variants at the end.
+#[derive(Serialize, Deserialize)]
+enum Logged<'a> {
+    FirstWrite(KeyUse),
+    FirstClaim(KeyUse),
+    Acknowledge(&'a str, u64),
+    Release(KeyUse),
+    SecondWrite(KeyUse),
+    SecondClaim(KeyUse),
+    Forget(KeyUse, ClusterTime),
+}
+
+#[inline]
+pub(crate) fn is_built_in(bytes: &[u8]) -> bool {
+    bytes.first() == Some(&TAG)
+}
+
+impl SessionCommand<()> {
+    /// Returns `prefix`, this head and the application's command in one buffer without spare capacity. A head
+    /// that has no command ignores it.
+    pub(crate) fn encode_between(&self, prefix: &[u8], command: &[u8]) -> Result<Bytes, StateMachineError> {
+        let buffer: SmallVec<[u8; 96]> = SmallVec::new();
+        let head = match self {
+            SessionCommand::BuiltIn(BuiltInCommand(it)) => postcard::to_extend(&(TAG, it.logged()), buffer)?,
+            other => postcard::to_extend(other, buffer)?,
+        };
+        Ok([prefix, &head, self.command().map_or(&[], |()| command)].concat().into())
+    }
+
+    /// Returns the head of an encoded command, and the bytes that follow. Fails for an outbox that this build
+    /// lacks, because it would ignore an acknowledgement that other builds apply.
+    pub(crate) fn take<'a>(
+        bytes: &'a [u8],
+        outboxes: fn() -> Vec<&'static str>,
+    ) -> Result<(SessionCommand<()>, &'a [u8]), StateMachineError> {
+        let Some((&TAG, bytes)) = bytes.split_first() else { return Ok(postcard::take_from_bytes(bytes)?) };
+        let (logged, rest) = postcard::take_from_bytes(bytes)?;
+        let head = SessionCommand::from(match logged {
+            Logged::FirstWrite(key) => BuiltIn::Write(LoggedKey::First(key), ()),
+            Logged::SecondWrite(key) => BuiltIn::Write(LoggedKey::Second(key), ()),
+            Logged::FirstClaim(key) => BuiltIn::Claim(LoggedKey::First(key)),
+            Logged::SecondClaim(key) => BuiltIn::Claim(LoggedKey::Second(key)),
+            Logged::Release(key) => BuiltIn::Release(key),
+            Logged::Forget(key, expires) => BuiltIn::Forget(key, expires),
+            Logged::Acknowledge(outbox, _) if !outboxes().contains(&outbox) => {
+                return Err(format!("this build has no outbox named {outbox:.80?}").into());
+            }
+            Logged::Acknowledge(outbox, number) => BuiltIn::Acknowledge { outbox: outbox.to_owned(), number },
+        });
+        if head.command().is_none() && !rest.is_empty() {
+            return Err(format!("the command has {} unexpected bytes", rest.len()).into());
+        }
+        Ok((head, rest))
+    }
+}
+
+impl BuiltIn<()> {
+    fn logged(&self) -> Logged<'_> {
+        match *self {
+            BuiltIn::Write(LoggedKey::First(key), ()) => Logged::FirstWrite(key),
+            BuiltIn::Write(LoggedKey::Second(key), ()) => Logged::SecondWrite(key),
+            BuiltIn::Claim(LoggedKey::First(key)) => Logged::FirstClaim(key),
+            BuiltIn::Claim(LoggedKey::Second(key)) => Logged::SecondClaim(key),
+            BuiltIn::Release(key) => Logged::Release(key),
+            BuiltIn::Forget(key, expires) => Logged::Forget(key, expires),
+            BuiltIn::Acknowledge { ref outbox, number } => Logged::Acknowledge(outbox, number),
+        }
+    }
+
+    /// Only a write gets the command.
+    pub(crate) fn encode_before(self, command: &[u8]) -> Result<Bytes, StateMachineError> {
+        SessionCommand::from(self).encode_between(&[], command)
+    }
+
+    pub(crate) fn acknowledgement(outbox: &str, number: u64) -> Bytes {
+        let command = BuiltIn::Acknowledge { outbox: outbox.to_owned(), number };
+        command.encode_before(&[]).expect("postcard encodes text and numbers")
+    }
+}
+
+/// A reply has no variants for these outcomes, so they take those of new sessions.
+impl<O> Outcome<O> {
+    pub(super) fn into_reply(self) -> SessionOutput<O> {
+        match self {
+            Outcome::Output(output) => SessionOutput::Output(output),
+            Outcome::Refused(error) => SessionOutput::Refused(error),
+            Outcome::Done => SessionOutput::Opened(SessionId(0)),
+            Outcome::Wait(wait) => SessionOutput::Opened(SessionId(wait.as_millis() as u64)),
+            Outcome::Expires(time) => SessionOutput::Resumed(SessionId(time.0)),
+        }
+    }
+
+    /// Reads the reply to a built-in command.
+    pub(crate) fn of_reply(reply: SessionOutput<O>) -> Outcome<O> {
+        match reply {
+            SessionOutput::Output(output) => Outcome::Output(output),
+            SessionOutput::Refused(error) => Outcome::Refused(error),
+            SessionOutput::Opened(SessionId(0)) => Outcome::Done,
+            SessionOutput::Opened(SessionId(millis)) => Outcome::Wait(Duration::from_millis(millis)),
+            SessionOutput::Resumed(SessionId(time)) => Outcome::Expires(ClusterTime(time)),
+        }
+    }
+}

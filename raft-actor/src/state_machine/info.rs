@@ -1,0 +1,41 @@
+//! What the framework's own state machines and wrappers tell a node about their type.
+
+use super::KeyRecords;
+
+/// The constant `INFO` of a state machine. This is public only for our other crates.
+#[derive(Clone, Copy)]
+pub struct MachineInfo {
+    /// Whether this is the state machine of a witness, which has no state.
+    pub is_witness: bool,
+    /// Whether a failed `restore` leaves the state unchanged.
+    pub restores_atomically: bool,
+    /// Whether `apply_batch` also receives the skipped commands, and refuses them itself.
+    pub receives_skipped_commands: bool,
+    /// Whether the log has each command as MessagePack encodes and decodes a request.
+    pub logs_requests: bool,
+    /// How the records in the database contain the idempotency keys.
+    pub key_records: KeyRecords,
+    /// Returns the names of the outboxes whose acknowledgements the state machine applies.
+    pub outbox_names: fn() -> Vec<&'static str>,
+    /// Returns the application's part of an encoded command, or `None` if it has none.
+    pub application_part: fn(&[u8]) -> Option<&[u8]>,
+    /// Returns whether a command has no effect until another one has created the state.
+    pub needs_creation: fn(&[u8]) -> bool,
+    /// Returns whether this is a command of the framework.
+    pub is_built_in: fn(&[u8]) -> bool,
+}
+
+impl MachineInfo {
+    /// Describes an application's own `BatchStateMachine`.
+    pub const DEFAULT: MachineInfo = MachineInfo {
+        is_witness: false,
+        restores_atomically: false,
+        receives_skipped_commands: false,
+        logs_requests: false,
+        key_records: KeyRecords::Single,
+        outbox_names: Vec::new,
+        application_part: |command| Some(command),
+        needs_creation: |_| false,
+        is_built_in: |_| false,
+    };
+}
