@@ -523,10 +523,9 @@ impl<'a> Attempts<'a> {
 
     /// Returns the leader that the error names, if any. Fails if no further attempt can succeed.
     fn failed(&mut self, error: WriteError) -> Result<Option<NodeId>, ClientError> {
-        let is_final = |reason: &str| Rejection::of(reason) == Rejection::SkippedInSession;
         match error {
             WriteError::TooLarge { .. } | WriteError::Malformed | WriteError::Rejected { .. }
-                if !self.unknown || matches!(&error, WriteError::Rejected { reason } if is_final(reason)) =>
+                if !self.unknown || error.rejection() == Rejection::SkippedInSession =>
             {
                 return Err(ClientError::Refused(error));
             }

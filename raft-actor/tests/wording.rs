@@ -1,7 +1,7 @@
 //! Pins the error texts that released nodes and clients parse.
 
 use raft_actor::{
-    NodeId,
+    NodeId, WriteError,
     internal::{self, Rejection},
 };
 
@@ -24,9 +24,18 @@ fn each_rejection_keeps_its_released_text_and_its_meaning() {
             Rejection::Unconfirmed,
         ),
     ] {
-        assert_eq!((written.as_str(), Rejection::of(&written)), (released, meaning));
-        assert_eq!(Rejection::of(&format!("node 1 quotes: {released}")), Rejection::Other);
+        assert_eq!(written, released);
+        assert_eq!(WriteError::Rejected { reason: written.clone() }.rejection(), meaning);
+        let quote = WriteError::Rejected { reason: format!("node 1 quotes: {released}") };
+        assert_eq!(quote.rejection(), Rejection::Other);
+        assert_eq!(WriteError::Unreachable { reason: written }.rejection(), Rejection::Other);
     }
+}
+
+#[test]
+fn the_released_failure_of_an_outbox_names_its_event() {
+    assert_eq!(internal::undelivered_key("cannot deliver event mails-7: status: 500"), Some("mails-7"));
+    assert_eq!(internal::undelivered_key("a task quotes: cannot deliver event mails-7: a cause"), None);
 }
 
 #[test]

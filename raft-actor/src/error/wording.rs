@@ -1,6 +1,7 @@
 //! Writes and parses the errors that released interfaces carry only as text. The wording must never change.
 #![allow(missing_docs, reason = "the texts explain themselves")]
 
+use super::WriteError;
 use crate::types::NodeId;
 
 // `Reason::of` in `raft-actor-protocol` parses these six beginnings.
@@ -14,10 +15,15 @@ pub const NO_SNAPSHOTS: &str = "this node takes no snapshots";
 /// The key of the event follows, and then a colon.
 pub(crate) const CANNOT_DELIVER: &str = "cannot deliver event ";
 
+/// Returns the key of the event in the failure of an outbox.
+pub fn undelivered_key(failure: &str) -> Option<&str> {
+    Some(failure.strip_prefix(CANNOT_DELIVER)?.split_once(": ")?.0)
+}
+
 pub(crate) const NO_MEMBER: &str =
     "this node is no longer a member, or has not caught up since it was added; use another node";
 
-/// The meaning of the reason in a [`WriteError::Rejected`](super::WriteError::Rejected).
+/// The meaning of the reason in a [`WriteError::Rejected`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rejection {
     /// The session has recorded a skip, so the error also holds for all other attempts of the write.
@@ -27,12 +33,15 @@ pub enum Rejection {
     Other,
 }
 
-impl Rejection {
-    pub fn of(reason: &str) -> Rejection {
+impl WriteError {
+    /// Returns [`Rejection::Other`] for all other variants. This is public only for `raft-net-http`.
+    #[doc(hidden)]
+    pub fn rejection(&self) -> Rejection {
+        let WriteError::Rejected { reason } = self else { return Rejection::Other };
         match reason.strip_prefix("node ").map(|it| it.trim_start_matches(|it: char| it.is_ascii_digit())) {
             Some(rest) if rest.starts_with(" cannot decode the request (") => Rejection::Undecodable,
             _ if reason.starts_with("too few members confirm ") => Rejection::Unconfirmed,
-            _ if reason == skipped(true) => Rejection::SkippedInSession,
+            _ if *reason == skipped(true) => Rejection::SkippedInSession,
             _ => Rejection::Other,
         }
     }

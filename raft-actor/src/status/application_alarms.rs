@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{Alarm, Evidence, problems::ProblemKind};
-use crate::{error::wording::CANNOT_DELIVER, types::Role};
+use crate::{error::wording::undelivered_key, types::Role};
 
 /// A burst of events raises no alarm if the receiver takes it within this time.
 const BURST_TIME: Duration = Duration::from_secs(2);
@@ -34,7 +34,7 @@ pub(super) fn of(evidence: &Evidence) -> Vec<Alarm> {
 
 fn failing_task(name: &str, reason: &str) -> Alarm {
     let mut message = format!("The task `{name}` fails: {reason}");
-    if let Some((key, _)) = reason.strip_prefix(CANNOT_DELIVER).and_then(|rest| rest.split_once(": ")) {
+    if let Some(key) = undelivered_key(reason) {
         message += &format!(
             ". The leader keeps retrying, so check the receiver. If it will never accept this event, \
              discard the event with `raftctl outbox skip {name} {key}`."

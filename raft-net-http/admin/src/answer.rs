@@ -1,10 +1,7 @@
 //! Converts requests and answers to JSON, and errors to answers.
 
 use actix_web::web::{self, Bytes};
-use raft_actor::{
-    error::SnapshotError,
-    membership::{ChangeError, TransferError},
-};
+use raft_actor::membership::{ChangeError, TransferError};
 use raft_actor_protocol::error::{ApiError, Done, ErrorKind};
 pub(crate) use raft_net_http::api::Failure;
 use serde::{Serialize, de::DeserializeOwned};
@@ -64,13 +61,4 @@ pub(crate) fn transfer_error(error: TransferError) -> ApiError {
         Done::No
     };
     ApiError { done, ..ApiError::new(kind, error.to_string()).with_leader(leader) }
-}
-
-pub(crate) fn snapshot_error(error: &SnapshotError) -> ApiError {
-    let kind = match error {
-        SnapshotError::Unsupported => ErrorKind::Unsupported,
-        SnapshotError::Failed { .. } => ErrorKind::Conflict,
-        _ => ErrorKind::Unavailable,
-    };
-    ApiError::new(kind, error.to_string())
 }

@@ -630,7 +630,7 @@ impl RemoteNode {
 
 /// Converts a failure to the result of a write.
 fn write_failure<O>(failure: Failure) -> Result<SessionOutput<O>, WriteError> {
-    let ApiError { error, message, done, leader } = match failure {
+    let ApiError { error, message, done, leader, .. } = match failure {
         Failure::NotSent(reason) => return Err(WriteError::Unreachable { reason }),
         Failure::NoNode(_) | Failure::NoHttp | Failure::Broken => return Err(WriteError::Unknown),
         Failure::Answer(error) => error,

@@ -1,13 +1,19 @@
 //! Errors in answers.
 
 use raft_actor::{
-    error::{ReadError, SessionError, WriteError},
-    types::NodeId,
+    error::{ReadError, SessionError, SnapshotError, WriteError},
+    types::{GroupId, NodeId},
 };
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::{
+    paths::FIND_SHARD_PATH,
+    reason::Reason,
+    requests::{GROUP_HEADER, SHARD_HEADER},
+};
 
 /// The body of an answer with an error status.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
 #[error("{message}")]
 pub struct ApiError {
     /// The kind of error.
@@ -17,8 +23,28 @@ pub struct ApiError {
     /// Whether the cluster has carried out the request.
     pub done: Done,
     /// The leader, if the node that answers is not the leader but knows it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub leader: Option<NodeId>,
+    /// Only [`ApiError::body`] writes it. This is public only for the other crates of the framework.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub reason: Option<Reason>,
+}
+
+/// Between nodes, only the message carries the reason.
+impl<'de> Deserialize<'de> for ApiError {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        #[derive(Deserialize)]
+        struct ApiError {
+            error: ErrorKind,
+            message: String,
+            done: Done,
+            #[serde(default)]
+            leader: Option<NodeId>,
+        }
+        let ApiError { error, message, done, leader } = ApiError::deserialize(deserializer)?;
+        Ok(Self { error, reason: Reason::of(&message), message, done, leader })
+    }
 }
 
 /// The kinds of errors. Each has an HTTP status.
@@ -144,7 +170,7 @@ impl ErrorKind {
 impl ApiError {
     /// Creates an error of this kind.
     pub fn new(error: ErrorKind, message: impl Into<String>) -> ApiError {
-        ApiError { error, message: message.into(), done: error.done(), leader: None }
+        ApiError { error, message: message.into(), done: error.done(), leader: None, reason: None }
     }
 
     /// Adds the leader.
@@ -152,21 +178,72 @@ impl ApiError {
         self.leader = leader;
         self
     }
+
+    /// Returns the error for [`Reason::GroupRequired`].
+    pub fn group_required() -> ApiError {
+        let rest = format!("; name one in the header {GROUP_HEADER}");
+        ApiError::with_phrase(ErrorKind::Invalid, Reason::GroupRequired, &rest)
+    }
+
+    /// Returns the error for [`Reason::ShardRequired`].
+    pub fn shard_required() -> ApiError {
+        let rest = format!(
+            "; name it in the header {SHARD_HEADER} ({FIND_SHARD_PATH} returns the shard of a command)"
+        );
+        ApiError::with_phrase(ErrorKind::Invalid, Reason::ShardRequired, &rest)
+    }
+
+    /// Returns the error for [`Reason::GroupNotFound`].
+    pub fn group_not_found(group: GroupId) -> ApiError {
+        let rest = format!(" {group}; check the number, and run `raftctl health`");
+        ApiError::with_phrase(ErrorKind::Conflict, Reason::GroupNotFound, &rest)
+    }
+
+    fn with_phrase(kind: ErrorKind, reason: Reason, rest: &str) -> ApiError {
+        ApiError { reason: Some(reason), ..ApiError::new(kind, [reason.phrase(), rest].concat()) }
+    }
+
+    /// Returns the JSON body of the response: this error, and its `reason` if it has one.
+    pub fn body(&self) -> impl Serialize {
+        self.body_with(None)
+    }
+
+    /// Does the same with a reason of the application. This is public only for `raft-net-http`.
+    #[doc(hidden)]
+    pub fn body_with(&self, own: Option<&'static str>) -> impl Serialize {
+        #[derive(Serialize)]
+        #[serde(untagged)]
+        enum Name {
+            Own(&'static str),
+            Ours(Reason),
+        }
+        #[derive(Serialize)]
+        struct Body<'a> {
+            #[serde(flatten)]
+            error: &'a ApiError,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            reason: Option<Name>,
+        }
+        Body { error: self, reason: own.map(Name::Own).or(self.reason.map(Name::Ours)) }
+    }
 }
 
 impl From<WriteError> for ApiError {
     fn from(error: WriteError) -> ApiError {
-        let (kind, leader) = match error {
-            WriteError::NotLeader { leader } => (ErrorKind::Unavailable, leader),
-            WriteError::Stopped | WriteError::Unreachable { .. } => (ErrorKind::Unavailable, None),
-            WriteError::Overloaded => (ErrorKind::Overloaded, None),
-            WriteError::TooLarge { .. } => (ErrorKind::TooLarge, None),
-            WriteError::Malformed | WriteError::Rejected { .. } => (ErrorKind::Invalid, None),
-            WriteError::NotYet { .. } => (ErrorKind::Conflict, None),
+        let (kind, leader, reason) = match &error {
+            WriteError::NotLeader { leader } => (ErrorKind::Unavailable, *leader, None),
+            WriteError::Stopped => (ErrorKind::Unavailable, None, None),
+            WriteError::Overloaded => (ErrorKind::Overloaded, None, None),
+            WriteError::TooLarge { .. } => (ErrorKind::TooLarge, None, None),
+            WriteError::Malformed => (ErrorKind::Invalid, None, None),
+            WriteError::NotYet { .. } => (ErrorKind::Conflict, None, Some(Reason::NotYet)),
+            // These two have only a text, which can come from another node.
+            WriteError::Unreachable { reason } => (ErrorKind::Unavailable, None, Reason::of(reason)),
+            WriteError::Rejected { reason } => (ErrorKind::Invalid, None, Reason::of(reason)),
             // For an unknown outcome, and for variants that a later version may add.
-            _ => (ErrorKind::Unknown, None),
+            _ => (ErrorKind::Unknown, None, None),
         };
-        ApiError::new(kind, error.to_string()).with_leader(leader)
+        ApiError { leader, reason, ..ApiError::new(kind, error.to_string()) }
     }
 }
 
@@ -189,13 +266,26 @@ impl From<SessionError> for ApiError {
 
 impl From<ReadError> for ApiError {
     fn from(error: ReadError) -> ApiError {
-        let (kind, leader) = match error {
-            ReadError::NotLeader { leader } => (ErrorKind::Unavailable, leader),
-            ReadError::Overloaded => (ErrorKind::Overloaded, None),
-            ReadError::Rejected { .. } => (ErrorKind::Invalid, None),
+        let (kind, leader, reason) = match &error {
+            ReadError::NotLeader { leader } => (ErrorKind::Unavailable, *leader, None),
+            ReadError::Overloaded => (ErrorKind::Overloaded, None, None),
+            ReadError::Unreachable { reason } => (ErrorKind::Unavailable, None, Reason::of(reason)),
+            ReadError::Rejected { reason } => (ErrorKind::Invalid, None, Reason::of(reason)),
             // Reads change nothing, so the client can always repeat them.
+            _ => (ErrorKind::Unavailable, None, None),
+        };
+        ApiError { leader, reason, ..ApiError::new(kind, error.to_string()) }
+    }
+}
+
+impl From<SnapshotError> for ApiError {
+    fn from(error: SnapshotError) -> ApiError {
+        let (kind, reason) = match error {
+            SnapshotError::Unsupported => (ErrorKind::Unsupported, Some(Reason::SnapshotUnsupported)),
+            SnapshotError::Busy => (ErrorKind::Unavailable, Some(Reason::SnapshotBusy)),
+            SnapshotError::Failed { .. } => (ErrorKind::Conflict, Some(Reason::SnapshotFailed)),
             _ => (ErrorKind::Unavailable, None),
         };
-        ApiError::new(kind, error.to_string()).with_leader(leader)
+        ApiError { reason, ..ApiError::new(kind, error.to_string()) }
     }
 }

@@ -61,7 +61,8 @@ impl Outcome {
             message = reason.mark(message);
         }
         let leader = Deserialize::deserialize(&json["leader"]).ok();
-        Outcome { error: ApiError { error: kind, message, done, leader }, is_explicit: stated.is_some() }
+        let error = ApiError { error: kind, reason: Reason::of(&message), message, done, leader };
+        Outcome { error, is_explicit: stated.is_some() }
     }
 }
 
@@ -106,7 +107,7 @@ mod tests {
             (json!({ "message": "other words", "reason": "from_a_newer_node" }), None),
         ] {
             let Outcome { error, .. } = Outcome::of("/", 400, body.to_string().as_bytes());
-            assert_eq!(Reason::of(&error.message), reason, "{body}");
+            assert_eq!((Reason::of(&error.message), error.reason), (reason, reason), "{body}");
         }
     }
 }

@@ -2,16 +2,10 @@
 
 mod phrases;
 
-use raft_actor::types::{GroupId, NodeId};
+use raft_actor::types::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    error::{ApiError, ErrorKind},
-    paths::FIND_SHARD_PATH,
-    requests::{GROUP_HEADER, SHARD_HEADER},
-};
-
-/// The cause of an error, for clients that need more detail than its [`ErrorKind`].
+/// The cause of an error, for clients that need more detail than its [`ErrorKind`](crate::error::ErrorKind).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -37,109 +31,107 @@ pub enum Reason {
     NotYet,
 }
 
-impl ApiError {
-    /// Returns the error for [`Reason::GroupRequired`].
-    pub fn group_required() -> ApiError {
-        let phrase = Reason::GroupRequired.phrase();
-        ApiError::new(ErrorKind::Invalid, format!("{phrase}; name one in the header {GROUP_HEADER}"))
-    }
-
-    /// Returns the error for [`Reason::ShardRequired`].
-    pub fn shard_required() -> ApiError {
-        let message = format!(
-            "{}; name it in the header {SHARD_HEADER} ({FIND_SHARD_PATH} returns the shard of a command)",
-            Reason::ShardRequired.phrase()
-        );
-        ApiError::new(ErrorKind::Invalid, message)
-    }
-
-    /// Returns the error for [`Reason::GroupNotFound`].
-    pub fn group_not_found(group: GroupId) -> ApiError {
-        let phrase = Reason::GroupNotFound.phrase();
-        let message = format!("{phrase} {group}; check the number, and run `raftctl health`");
-        ApiError::new(ErrorKind::Conflict, message)
-    }
-
-    /// Returns the JSON body of the response: this error, and its `reason` if it has one.
-    pub fn body(&self) -> impl Serialize {
-        self.body_with(None)
-    }
-
-    /// Does the same with a reason of the application. This is public only for `raft-net-http`.
-    #[doc(hidden)]
-    pub fn body_with(&self, own: Option<&'static str>) -> impl Serialize {
-        #[derive(Serialize)]
-        #[serde(untagged)]
-        enum Name {
-            Own(&'static str),
-            Ours(Reason),
-        }
-        #[derive(Serialize)]
-        struct Body<'a> {
-            #[serde(flatten)]
-            error: &'a ApiError,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            reason: Option<Name>,
-        }
-        Body { error: self, reason: own.map(Name::Own).or_else(|| Reason::of(&self.message).map(Name::Ours)) }
-    }
-}
-
 pub(crate) fn replica_not_started(node: NodeId) -> String {
     format!("node {node} {}", Reason::ReplicaNotStarted.phrase())
 }
 
 #[cfg(test)]
 mod tests {
-    use raft_actor::error::{SnapshotError, WriteError};
+    use raft_actor::{
+        error::{ReadError, SnapshotError, WriteError},
+        internal::skipped,
+        types::GroupId,
+    };
     use serde_json::json;
 
     use super::*;
+    use crate::error::{ApiError, ErrorKind};
 
-    #[test]
-    fn each_reason_keeps_its_name_and_the_message_of_the_last_release() {
-        for (name, message, released) in [
+    const FAILED_QUERY: &str = "the application's code for this query has panicked: a bug";
+
+    /// Returns an error for each phrase, with the name of its reason and the beginning of its message.
+    fn samples() -> [(&'static str, ApiError, &'static str); 10] {
+        [
             (
                 "group_required",
-                ApiError::group_required().message,
+                ApiError::group_required(),
                 "this program has several Raft groups; name one in the header raft-group",
             ),
             (
                 "shard_required",
-                ApiError::shard_required().message,
+                ApiError::shard_required(),
                 "each session belongs to one shard; name it in the header raft-shard",
             ),
             (
                 "group_not_found",
-                ApiError::group_not_found(GroupId(3)).message,
+                ApiError::group_not_found(GroupId(3)),
                 "none of the nodes that respond runs group 3; check the number",
             ),
-            ("replica_not_started", replica_not_started(NodeId(12)), "node 12 does not run this group"),
-            ("snapshot_unsupported", SnapshotError::Unsupported.to_string(), "this node takes no snapshots"),
+            (
+                "replica_not_started",
+                ReadError::Unreachable { reason: replica_not_started(NodeId(12)) }.into(),
+                "node 12 does not run this group",
+            ),
+            ("snapshot_unsupported", SnapshotError::Unsupported.into(), "this node takes no snapshots"),
             (
                 "not_yet",
-                WriteError::NotYet { version: 2, in_force: 1 }.to_string(),
+                WriteError::NotYet { version: 2, in_force: 1 }.into(),
                 "the command needs version 2 of",
             ),
-            ("snapshot_busy", SnapshotError::Busy.to_string(), "no snapshot can be taken now"),
+            ("snapshot_busy", SnapshotError::Busy.into(), "no snapshot can be taken now"),
             (
                 "snapshot_failed",
-                SnapshotError::Failed { reason: "a panic".to_owned() }.to_string(),
+                SnapshotError::Failed { reason: "a panic".to_owned() }.into(),
                 "the application's snapshot code has failed",
             ),
-        ] {
-            assert!(message.starts_with(released), "{message}");
+            (
+                "application_failed",
+                WriteError::Rejected { reason: skipped(false) }.into(),
+                "the application has failed on this command",
+            ),
+            (
+                "application_failed",
+                ReadError::Rejected { reason: FAILED_QUERY.to_owned() }.into(),
+                FAILED_QUERY,
+            ),
+        ]
+    }
+
+    #[test]
+    fn each_reason_keeps_its_name_and_the_message_of_the_last_release() {
+        for (name, error, released) in samples() {
+            assert!(error.message.starts_with(released), "{error}");
             assert_eq!(json!(Reason::of(released)), name);
-            let error = ApiError::new(ErrorKind::Invalid, message);
             assert_eq!(json!(error.body())["reason"], name);
             assert_eq!(ApiError::deserialize(json!(error.body())).unwrap(), error);
         }
     }
 
     #[test]
+    fn a_relayed_error_keeps_its_reason() {
+        for (name, error, _) in samples() {
+            // Nodes send each other this form.
+            assert_eq!(json!(error).get("reason"), None);
+            // A client passes the message on in these variants.
+            let reason = || error.message.clone();
+            for relayed in [
+                ApiError::deserialize(json!(error)).unwrap(),
+                WriteError::Rejected { reason: reason() }.into(),
+                WriteError::Unreachable { reason: reason() }.into(),
+                ReadError::Rejected { reason: reason() }.into(),
+                ReadError::Unreachable { reason: reason() }.into(),
+            ] {
+                assert_eq!(json!(relayed.body())["reason"], name);
+            }
+        }
+    }
+
+    #[test]
     fn a_quoted_phrase_is_no_reason() {
-        let message = format!("unknown variant: {}", ApiError::group_required());
-        let error = ApiError::new(ErrorKind::Invalid, message);
-        assert_eq!(json!(error.body()), json!(error));
+        let quote = format!("unknown variant: {}", ApiError::group_required());
+        let own = ApiError::new(ErrorKind::Invalid, ApiError::group_required().message);
+        for error in [WriteError::Rejected { reason: quote }.into(), own] {
+            assert_eq!(json!(error.body()), json!(error));
+        }
     }
 }

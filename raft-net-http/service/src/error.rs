@@ -52,16 +52,13 @@ impl Error {
         self.kind() == ErrorKind::Invalid && !self.is_own
     }
 
-    pub(crate) fn of(Refusal { error, reason, wait }: Refusal) -> Error {
+    pub(crate) fn of(Refusal { error, reason, wait, .. }: Refusal) -> Error {
         Error { failure: Failure(error), is_own: false, reason, wait }
     }
 
     pub(crate) fn for_client(&self) -> Refusal {
-        Refusal {
-            error: ApiError { message: self.message_for_client(), ..self.failure.0.clone() },
-            reason: self.reason,
-            wait: self.wait,
-        }
+        let error = ApiError { message: self.message_for_client(), ..self.failure.0.clone() };
+        Refusal { reason: self.reason, wait: self.wait, ..error.into() }
     }
 
     pub(crate) fn message_for_client(&self) -> String {

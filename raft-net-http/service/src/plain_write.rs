@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use raft_actor::{BatchStateMachine, internal::KeyedRequest};
+use raft_actor::internal::KeyedRequest;
 use raft_actor_client::{
     Reason,
     error::{Done, ErrorKind},
@@ -18,7 +18,7 @@ const NO_OWNER: &str = "this route is open to everyone, so its idempotency keys 
                         Idempotency-Key, or let the handler call `write_once` with its user";
 
 /// The key of the request that this task serves.
-pub(crate) struct PlainWrite(Arc<RequestKey>);
+pub(crate) struct PlainWrite(pub(crate) Arc<RequestKey>);
 
 impl PlainWrite {
     /// Returns `None` without a key, or if the session or the handler protects the write.
@@ -28,23 +28,7 @@ impl PlainWrite {
         (!is_protected).then_some(PlainWrite(key))
     }
 
-    pub(crate) async fn submit<M: BatchStateMachine, F: Future<Output = Result<M::Output, Refusal>>>(
-        self,
-        command: M::Command,
-        submit: impl FnOnce(KeyedRequest, M::Command) -> F,
-    ) -> Result<M::Output, Error> {
-        // With its own encoding, a command need not be serializable.
-        let content = fingerprint(&command).or_else(|_| fingerprint(&M::encode_command(&command).ok()))?;
-        // Concurrent writes take turns. Otherwise, a retry in another order would find a free number for a
-        // command that is already applied.
-        let mut number = self.0.writes.lock().await;
-        let result = submit(self.request(*number, content)?, command).await;
-        // Without a final result, the number stays, so that the handler can repeat the write.
-        *number += u64::from(result.as_ref().map_or_else(has_used_key, |output| !M::is_retryable(output)));
-        result.map_err(Error::of)
-    }
-
-    fn request(&self, number: u64, content: u64) -> Result<KeyedRequest, Error> {
+    pub(crate) fn request(&self, number: u64, content: u64) -> Result<KeyedRequest, Error> {
         let RequestKey { values, method, uri, owner, .. } = &*self.0;
         let user: Option<&[u8]> = match owner {
             KeyOwner::User(id) => Some(id),
@@ -59,6 +43,6 @@ impl PlainWrite {
 }
 
 /// A command that the application has failed on keeps its key, as one with a lost output does.
-fn has_used_key(Refusal { error, .. }: &Refusal) -> bool {
-    error.done == Done::Yes || Reason::of(&error.message) == Some(Reason::ApplicationFailed)
+pub(crate) fn has_used_key(Refusal { error, .. }: &Refusal) -> bool {
+    error.done == Done::Yes || error.reason == Some(Reason::ApplicationFailed)
 }

@@ -14,6 +14,7 @@ use raft_actor::{
 };
 use raft_actor_protocol::{
     ApiError,
+    error::ErrorKind,
     internal::batch::ItemHead,
     parse_consistency,
     requests::{CONSISTENCY_HEADER, LEADER_HEADER, SHARD_HEADER},
@@ -70,7 +71,7 @@ impl Call {
     pub(super) fn query<S: Queries>(&self, body: Body) -> Result<S::Query, Refusal> {
         match self.request.app_data::<QueryRequests<S::Query>>() {
             Some(QueryRequests(convert)) => convert(self, &LoggedIn::of(&self.request)?, body),
-            None => Ok(self.decode::<S, _>(body)?),
+            None => self.decode::<S, _>(body),
         }
     }
 
@@ -85,12 +86,11 @@ impl Call {
     pub(super) fn decode<S: BatchStateMachine, T: Serialize + DeserializeOwned>(
         &self,
         body: Body,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, Refusal> {
         let is_lenient = matches!(self.format, Format::Json);
         let (body, read) = (complete(body)?, |body: &[u8]| self.format.read_for::<S, T>(body));
-        self.budget.spend_on(body.len(), || {
-            if is_lenient { whole_floats::decode(&body, &read) } else { read(&body) }
-        })
+        let decode = || if is_lenient { whole_floats::decode(&body, &read) } else { read(&body) };
+        self.budget.spend_on(body.len(), decode).map_err(undecodable)
     }
 
     /// Identifies a request to `/raft/v1/write` by its key and its bytes.
@@ -131,6 +131,10 @@ impl Call {
             .map_or(Ok(Consistency::Linearizable), parse_consistency)
             .map_err(|error| invalid(format!("the header {CONSISTENCY_HEADER} is not valid: {error}")))
     }
+}
+
+fn undecodable(Failure(error): Failure) -> Refusal {
+    Refusal { is_undecodable: error.error != ErrorKind::TooLarge, ..error.into() }
 }
 
 /// The encoded result of a successful call.

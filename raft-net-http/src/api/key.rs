@@ -3,11 +3,7 @@
 use actix_web::HttpRequest;
 use raft_actor::{
     BatchStateMachine, Node, Sessions, Sharded, ShardedNode, WriteError,
-    internal::{
-        KeyRefusal, KeyedRequest,
-        Rejection::{self, Unconfirmed, Undecodable},
-        request_fingerprint, request_hash,
-    },
+    internal::{KeyRefusal, KeyedRequest, Rejection, request_fingerprint, request_hash},
 };
 use raft_actor_protocol::{ApiError, error::ErrorKind, requests::IDEMPOTENCY_KEY_HEADER};
 use serde::Serialize;
@@ -150,12 +146,12 @@ pub async fn submit_keyed_to_shard<S: Sharded>(
 }
 
 fn output_of<O>(result: Result<Result<O, KeyRefusal>, WriteError>) -> Result<O, Refusal> {
-    let output = result.map_err(|error| match error {
+    let output = result.map_err(|error| match error.rejection() {
         // An earlier attempt may have been applied while that node was down, so the client must keep trying.
-        WriteError::Rejected { reason } if matches!(Rejection::of(&reason), Undecodable | Unconfirmed) => {
-            ApiError::new(ErrorKind::Unavailable, reason)
+        Rejection::Undecodable | Rejection::Unconfirmed => {
+            ApiError { error: ErrorKind::Unavailable, ..error.into() }
         }
-        error => error.into(),
+        _ => error.into(),
     })?;
     output.map_err(|KeyRefusal { error, wait }| Refusal { wait, ..ApiError::from(error).into() })
 }

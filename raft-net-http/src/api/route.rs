@@ -25,8 +25,7 @@ use raft_actor_protocol::{
 use super::{
     Answer, Body, Budget, Failure, Format, KeyHeader, batch,
     call::{Call, Operation},
-    check_cluster, query_answer,
-    unread_forms::{self, UNREADABLE},
+    check_cluster, query_answer, unread_forms,
 };
 use crate::{RequestGuard, common::head::get_or_head};
 
@@ -147,7 +146,7 @@ async fn serve(
         Ok(reply) => return Ok(reply.into_response(format)),
         Err(refusal) => refusal,
     };
-    if refusal.error.message.starts_with(UNREADABLE) {
+    if refusal.is_undecodable {
         unread_forms::check(&request, format.is_json(), &bytes)?;
     }
     // Middleware can log the error that a response has.

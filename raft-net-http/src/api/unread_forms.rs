@@ -7,10 +7,8 @@ use actix_web::{HttpRequest, http::header::CONTENT_ENCODING};
 use super::{Failure, invalid};
 use crate::common::media::BYTE_ORDER_MARK;
 
-pub(super) const UNREADABLE: &str = "cannot read the request";
-
 pub(super) fn unreadable(cause: &dyn fmt::Display) -> Failure {
-    invalid(format!("{UNREADABLE}: {cause}")).into()
+    invalid(format!("cannot read the request: {cause}")).into()
 }
 
 /// Fails if the form explains why the body can't be decoded. Call this only after the decoder has failed.

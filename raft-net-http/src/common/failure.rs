@@ -49,6 +49,8 @@ pub struct Refusal {
     pub reason: Option<&'static str>,
     /// For `Retry-After`, which is otherwise one second.
     pub wait: Option<Duration>,
+    /// Whether the decoder has refused the body, whose form may explain why.
+    pub is_undecodable: bool,
 }
 
 #[allow(missing_docs, reason = "the type is no part of the stable API")]
@@ -66,7 +68,7 @@ impl Refusal {
 
 impl<E: Into<Failure>> From<E> for Refusal {
     fn from(error: E) -> Refusal {
-        Refusal { error: error.into().0, reason: None, wait: None }
+        Refusal { error: error.into().0, reason: None, wait: None, is_undecodable: false }
     }
 }
 

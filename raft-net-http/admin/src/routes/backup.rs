@@ -16,11 +16,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::{
-    answer::{Failure, snapshot_error},
-    state::shared::Shared,
-    target::Target,
-};
+use crate::{answer::Failure, state::shared::Shared, target::Target};
 
 const LOG_TARGET: &str = "raft_actor_admin::backup";
 
@@ -66,7 +62,7 @@ pub(crate) async fn save(
         let message = format!("node {} is a witness and has no state; use another node", node.id());
         return Err(ApiError::new(ErrorKind::Unavailable, message).into());
     }
-    let backup = node.backup(consistency).await.map_err(|error| snapshot_error(&error))?;
+    let backup = node.backup(consistency).await?;
     let (pieces, mut body) = mpsc::channel(PIECES_MAX);
     *shared.last_backup.error() = None;
     let group: u32 = node.group().0;
@@ -95,7 +91,7 @@ pub(crate) async fn save(
     let header: Option<io::Result<web::Bytes>> = body.recv().await;
     let first: Option<io::Result<web::Bytes>> = timeout(START_TIMEOUT, body.recv()).await.ok().flatten();
     if let Some(error) = first.as_ref().and_then(|piece| SnapshotError::of_view(piece.as_ref().err()?)) {
-        return Err(snapshot_error(error).into());
+        return Err(error.clone().into());
     }
     let rest = unfold(body, async |mut body| body.recv().await.map(|piece| (piece, body)));
     let body = iter(header.into_iter().chain(first)).chain(rest);

@@ -91,7 +91,7 @@ pub(crate) async fn own_events(local: &LocalNode, outbox: String) -> Result<Vec<
 
 pub(crate) async fn skip_own(local: &LocalNode, outbox: String, key: String) -> Result<bool, ApiError> {
     local.node.skip_event(outbox, key).await.map_err(|error| match error {
-        WriteError::Rejected { reason } => ApiError::new(ErrorKind::Unavailable, reason),
+        WriteError::Rejected { .. } => ApiError { error: ErrorKind::Unavailable, ..error.into() },
         error => error.into(),
     })
 }

@@ -16,7 +16,7 @@ use raft_actor_protocol::{
 };
 
 use super::history::History;
-use crate::answer::{change_error, snapshot_error, transfer_error};
+use crate::answer::{change_error, transfer_error};
 
 /// This node, without the rest of the cluster.
 pub(crate) struct LocalNode {
@@ -56,7 +56,7 @@ impl LocalNode {
     }
 
     pub(crate) async fn take_snapshot(&self) -> Result<SnapshotTaken, ApiError> {
-        let snapshot = self.node.snapshot().await.map_err(|error| snapshot_error(&error))?;
+        let snapshot = self.node.snapshot().await?;
         let last = snapshot.last;
         Ok(SnapshotTaken { index: last.index, term: last.term, size_bytes: snapshot.size_bytes })
     }

@@ -1,8 +1,8 @@
-//! Stores a [`Reason`] in the text of a message, because `ApiError`, `ClientError` and the reports of nodes
-//! have no field for it.
+//! Stores a [`Reason`] in the text of a message. The errors between nodes, the reports of nodes,
+//! `WriteError`, `ReadError` and `ClientError` have no field for it.
 //!
 //! Each reason has a fixed phrase, with which its message begins. Other releases parse the same phrases.
-//! `raft-actor`, `reason.rs` and `Outcome::of` write them, and only [`Reason::of`] reads them.
+//! `raft-actor`, `ApiError` and `Outcome::of` write them, and only [`Reason::of`] reads them.
 
 use raft_actor::internal;
 
