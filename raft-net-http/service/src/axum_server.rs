@@ -17,18 +17,16 @@ use axum::{
     middleware::{Next, from_fn},
 };
 use futures_util::FutureExt;
-use raft_actor::{BatchStateMachine, Sharded};
 use raft_net_http::internal::{BodyBytesMax, FindPattern, Reached};
-use tokio::runtime::Handle;
 use tower_service::Service as _;
 
-use crate::{server_parts::Routes, service::Service, sharded::ShardedService};
+use crate::{handle::Handle, kind::Kind, server_parts::Routes};
 
 /// Bounds the search for the prefix of a nested service. No wildcard opens a deeper path there.
 const SEGMENTS_MAX: usize = 32;
 
-impl<S: 'static, M: BatchStateMachine> Service<S, M> {
-    /// Does the same as [`Service::serve`] with an axum router, on the same port and with the same
+impl<K: Kind> Handle<K> {
+    /// Does the same as [`Handle::serve`] with an axum router, on the same port and with the same
     /// certificates, roles, limits and shutdown.
     ///
     /// Handlers and response streams run on the tokio runtime that calls this method. They are dropped when
@@ -43,20 +41,12 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     }
 }
 
-impl<S: 'static, M: Sharded> ShardedService<S, M> {
-    /// Does the same as [`ShardedService::serve`] with an axum router. See [`Service::serve_axum`].
-    pub async fn serve_axum(self, router: Router) -> ExitCode {
-        let patterns = patterns_of(&router);
-        self.server.clone().serve(fallback(router, self.settings().body_bytes_max), Some(patterns)).await
-    }
-}
-
 /// Returns routes that pass every other request to `router`, on the current tokio runtime.
 fn fallback(router: Router, body_bytes_max: usize) -> Routes {
     let limits = (DefaultBodyLimit::max(body_bytes_max), Extension(BodyBytesMax(body_bytes_max)));
     // Without `with_state`, the router would build the service of a handler for each request.
     let router: Router = router.layer(limits).with_state(());
-    let runtime = Handle::current();
+    let runtime = tokio::runtime::Handle::current();
     let forward = move |request, payload| bridge::forward(router.clone(), runtime.clone(), request, payload);
     Arc::new(move |app| {
         app.default_service(web::to(forward.clone()));

@@ -6,15 +6,18 @@ use std::{
 };
 
 use actix_web::{FromRequest, HttpMessage, HttpRequest, dev::Payload};
-use raft_actor::{BatchStateMachine, internal::KeyedRequest};
-use raft_actor_client::error::Done;
+use raft_actor::internal::KeyedRequest;
 use raft_net_http::{
     Endpoint,
-    internal::{BodyHash, KeyHeader, LoggedIn, Refusal, RequestKey, content_hash, fingerprint, for_user},
+    internal::{BodyHash, KeyHeader, LoggedIn, RequestKey, fingerprint, for_user},
 };
 use serde::Serialize;
 
-use crate::{error::Error, first_write::FirstWrites, malformed_header};
+use crate::{
+    error::Error,
+    first_write::{FirstWrites, InFlight},
+    malformed_header,
+};
 
 /// The header `Idempotency-Key` of a request, for [`Service::write_once`](crate::Service::write_once) and
 /// [`ShardedService::write_once`](crate::ShardedService::write_once). It is an extractor for actix-web and
@@ -71,27 +74,22 @@ impl IdempotencyKey {
         Ok(IdempotencyKey { content: Some(fingerprint(content)?), ..self })
     }
 
-    pub(crate) async fn write<M: BatchStateMachine, F: Future<Output = Result<M::Output, Refusal>>>(
-        self,
+    /// Returns the fingerprint that identifies a retry, unless the command has to.
+    pub(crate) fn content(&self) -> Option<u64> {
+        self.content.or(self.body.value().get().copied())
+    }
+
+    /// Checks a write before it is submitted. `command` is the hash of its command.
+    pub(crate) fn begin(
+        &self,
+        user: &[u8],
+        command: u64,
+        content: u64,
         endpoint: &Endpoint,
-        user: impl AsRef<[u8]>,
-        command: M::Command,
-        submit: impl FnOnce(KeyedRequest, M::Command) -> F,
-    ) -> Result<M::Output, Error> {
-        // With its own encoding, a command need not be serializable.
-        let hash = content_hash(&command).or_else(|_| content_hash(&M::encode_command(&command).ok()))?;
-        let content = self.content.or(self.body.value().get().copied());
-        let content = content.map_or_else(|| fingerprint(&command), Ok)?;
-        let request = self.request(user.as_ref(), content);
+    ) -> Result<(KeyedRequest, InFlight<'_>), Error> {
+        let request = self.request(user, content);
         let user = u64::from_be_bytes(request.user.unwrap_or_default());
-        let write = self.writes.begin(user, hash, self.content.is_some(), endpoint)?;
-        let result = submit(request, command).await;
-        write.end(match &result {
-            Ok(output) if M::is_retryable(output) => Done::No,
-            Ok(_) => Done::Yes,
-            Err(refusal) => refusal.error.done,
-        });
-        result.map_err(Error::of)
+        Ok((request, self.writes.begin(user, command, self.content.is_some(), endpoint)?))
     }
 
     fn request(&self, user: &[u8], content: u64) -> KeyedRequest {

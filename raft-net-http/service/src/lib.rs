@@ -13,8 +13,10 @@ mod error;
 mod event_stream;
 mod first_write;
 mod form;
+mod handle;
 mod idempotency_key;
 mod initial_state;
+mod kind;
 mod leading;
 mod logging;
 mod login;
@@ -27,10 +29,8 @@ mod parts;
 mod plain_write;
 mod server;
 mod server_parts;
-mod service;
 mod session;
-mod sharded;
-mod sharded_builder;
+mod single;
 mod start_error;
 mod storage;
 #[cfg(feature = "redb")]
@@ -39,6 +39,16 @@ mod strict_json;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod witness;
+mod write;
+
+// If both kinds have a method with one name, rustdoc links to the first. So this module follows `single`, and
+// a link to its method needs an anchor.
+mod sharded;
+
+/// The types behind [`Service`], [`ShardedService`] and their builders, for code that works with both kinds.
+pub mod generic {
+    pub use crate::{builder::Builder, handle::Handle, kind::Kind, sharded::Shards, single::Single};
+}
 
 #[cfg(feature = "axum")]
 pub use axum;
@@ -63,7 +73,6 @@ pub use {
 };
 
 pub use self::{
-    builder::ServiceBuilder,
     client::{Client, Producer, ShardClient, connect, connect_named, connect_sharded},
     conversion::Conversion,
     error::Error,
@@ -71,10 +80,9 @@ pub use self::{
     idempotency_key::IdempotencyKey,
     leading::Leading,
     login::{Caller, Identity, Login, RequestHeaders},
-    service::{CustomService, Service},
     session::Session,
-    sharded::{CustomShardedService, ShardedService},
-    sharded_builder::ShardedServiceBuilder,
+    sharded::{CustomShardedService, ShardedService, start::ShardedServiceBuilder},
+    single::{CustomService, Service, start::ServiceBuilder},
     start_error::into_send_sync,
     strict_json::StrictJson,
     witness::serve_witness,

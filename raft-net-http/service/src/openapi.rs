@@ -7,76 +7,52 @@ mod schemas;
 use std::{any::TypeId, sync::Arc};
 
 use actix_web::{HttpResponse, web};
-use raft_actor::{BatchStateMachine, Encoding, Queries, Sharded};
+use raft_actor::{BatchStateMachine, Encoding, Queries};
 use raft_actor_client::{internal::OPENAPI_PATH, requests::JSON};
 use schemars::JsonSchema;
 
 use self::schemas::{Describe, Schemas};
 use crate::{
+    handle::Handle,
+    kind::Kind,
     server_parts::{Description, ServerParts},
-    service::Service,
-    sharded::ShardedService,
+    single::Service,
 };
 
-impl<S: 'static, M: BatchStateMachine<Command: JsonSchema, Output: JsonSchema>> Service<S, M> {
-    /// Does the same as [`Service::with_queries`], and serves an OpenAPI 3.1 document at
+impl<K: Kind<Machine = M> + 'static, M: Queries<Output: JsonSchema, Answer: JsonSchema>> Handle<K> {
+    /// Does the same as [`Handle::with_queries`], and serves an OpenAPI 3.1 document at
     /// `/raft/v1/openapi.json`. It describes `/raft/v1/write` and `/raft/v1/query` with your types, the
     /// errors, and the header `Idempotency-Key` if the node uses it. It omits your own routes. Needs the
-    /// feature `openapi`, and has no effect together with [`Service::with_client_api`].
+    /// feature `openapi`, and has no effect together with [`Handle::with_client_api`].
     #[must_use = "only the returned handle serves the document"]
-    pub fn with_openapi(self) -> Service<S, M>
+    pub fn with_openapi(self) -> Handle<K>
     where
-        M: Queries<Query: JsonSchema, Answer: JsonSchema>,
+        M::Command: JsonSchema,
+        M::Query: JsonSchema,
     {
         self.with_openapi_for::<M::Command, M::Query>()
     }
 
+    /// Does the same as [`Handle::with_openapi`] for the requests of callers with a login: `W` is that of
+    /// [`Handle::with_write_requests`], and `Q` that of [`Handle::with_query_requests`]. With other types,
+    /// the service does not start.
+    #[must_use = "only the returned handle serves the document"]
+    pub fn with_openapi_for<W: JsonSchema + 'static, Q: JsonSchema + 'static>(mut self) -> Handle<K> {
+        describe(
+            &mut self.server,
+            M::ENCODING,
+            vec![operation::<W, M::Output>(), operation::<Q, M::Answer>()],
+        );
+        self.with_queries()
+    }
+}
+
+impl<S: 'static, M: BatchStateMachine<Command: JsonSchema, Output: JsonSchema>> Service<S, M> {
     /// Does the same as [`Service::with_openapi`] for a state without queries.
     #[must_use = "only the returned handle serves the document"]
     pub fn with_openapi_for_writes(mut self) -> Service<S, M> {
         describe(&mut self.server, M::ENCODING, vec![operation::<M::Command, M::Output>()]);
         self
-    }
-}
-
-impl<S: 'static, M> ShardedService<S, M>
-where
-    M: Sharded<Command: JsonSchema, Output: JsonSchema, Query: JsonSchema, Answer: JsonSchema>,
-{
-    /// Does the same as [`Service::with_openapi`].
-    #[must_use = "only the returned handle serves the document"]
-    pub fn with_openapi(self) -> ShardedService<S, M> {
-        self.with_openapi_for::<M::Command, M::Query>()
-    }
-}
-
-impl<S: 'static, M: Queries<Output: JsonSchema, Answer: JsonSchema>> Service<S, M> {
-    /// Does the same as [`Service::with_openapi`] for the requests of callers with a login: `W` is that of
-    /// [`Service::with_write_requests`], and `Q` that of [`Service::with_query_requests`]. With other types,
-    /// the service does not start.
-    #[must_use = "only the returned handle serves the document"]
-    pub fn with_openapi_for<W: JsonSchema + 'static, Q: JsonSchema + 'static>(mut self) -> Service<S, M> {
-        describe(
-            &mut self.server,
-            M::ENCODING,
-            vec![operation::<W, M::Output>(), operation::<Q, M::Answer>()],
-        );
-        self.with_queries()
-    }
-}
-
-impl<S: 'static, M: Sharded<Output: JsonSchema, Answer: JsonSchema>> ShardedService<S, M> {
-    /// Does the same as [`Service::with_openapi_for`].
-    #[must_use = "only the returned handle serves the document"]
-    pub fn with_openapi_for<W: JsonSchema + 'static, Q: JsonSchema + 'static>(
-        mut self,
-    ) -> ShardedService<S, M> {
-        describe(
-            &mut self.server,
-            M::ENCODING,
-            vec![operation::<W, M::Output>(), operation::<Q, M::Answer>()],
-        );
-        self.with_queries()
     }
 }
 

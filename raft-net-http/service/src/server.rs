@@ -8,35 +8,34 @@ use std::{
 };
 
 use actix_web::{FromRequest, HttpRequest, dev::Payload, error::ErrorInternalServerError, web};
-use raft_actor::{BatchStateMachine, Queries, Sharded};
-use raft_actor_admin::Admin;
-use raft_net_http::{ShardApi, internal::Embedded};
+use raft_actor::{BatchStateMachine, Queries};
+use raft_net_http::internal::Embedded;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     error::Error,
+    handle::Handle,
+    kind::Kind,
     login::{Identity, Login},
     server_parts::{Routes, ServerParts},
-    service::Service,
-    sharded::ShardedService,
 };
 
-impl<S: 'static, M: BatchStateMachine> Service<S, M> {
+impl<K: Kind<Machine = M> + 'static, M: BatchStateMachine> Handle<K> {
     /// Runs `login` before every route for clients: those that you pass to `serve` or `serve_axum`, and
     /// `/raft/v1/write` and `/raft/v1/query`. It replaces the role `client` there, so a caller needs no
     /// certificate, and no certificate passes by it. Handlers get its result as [`Caller`](crate::Caller).
     ///
     /// Nodes and operators keep their certificates and roles, also on your
-    /// [open routes](Service::with_open_routes). The node starts only with `certs`, or with both `tokens` and
+    /// [open routes](Handle::with_open_routes). The node starts only with `certs`, or with both `tokens` and
     /// `peer_address`, because a local proxy would expose their routes.
     ///
-    /// Callers get no sessions. Only [`Service::with_write_requests`] and [`Service::with_query_requests`]
+    /// Callers get no sessions. Only [`Handle::with_write_requests`] and [`Handle::with_query_requests`]
     /// open the framework's routes for them.
     ///
-    /// The service does not start if it also has [public routes](Service::with_public_routes) or
-    /// [its own client API](Service::with_client_api), or runs in [your server](Service::serve_mounted).
+    /// The service does not start if it also has [public routes](Handle::with_public_routes) or
+    /// [its own client API](Handle::with_client_api), or runs in [your server](Handle::serve_mounted).
     #[must_use = "only the returned handle has the login"]
-    pub fn with_login(mut self, login: Login) -> Service<S, M> {
+    pub fn with_login(mut self, login: Login) -> Handle<K> {
         ServerParts::restrict(&mut self.server).callers.login = Some(login);
         self
     }
@@ -44,7 +43,7 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// Adds the actix-web routes that need less than the login or the role `client`: those that
     /// [`Login::with_anonymous`] lists, and those from `for_everyone`, `for_viewers` and `operator_route` in
     /// [`raft_net_http::guard`]. A request without the login or the role never reaches the routes of
-    /// [`Service::serve`]. So add only the open methods of a route here.
+    /// [`Handle::serve`]. So add only the open methods of a route here.
     ///
     /// If both kinds match a path, the more specific pattern wins: a private `/rooms/mine` beside an open
     /// `/rooms/{id}`. As always in actix-web, add such a route before the patterns that match it too.
@@ -55,34 +54,37 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     pub fn with_open_routes(
         mut self,
         routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static,
-    ) -> Service<S, M> {
+    ) -> Handle<K> {
         ServerParts::make_mut(&mut self.server).open = Some(with_handle(self.clone(), routes));
         self
     }
 
-    /// Opens `/raft/v1/write` for the callers of the [login](Service::with_login). The body is an `R`.
+    /// Opens `/raft/v1/write` for the callers of the [login](Handle::with_login). The body is an `R`.
     /// `command_of` checks it, and returns the command, in which it can record the caller. After an error,
     /// nothing reaches the log.
     ///
     /// Each write needs an idempotency key, which the id of its caller owns. So a batch of writes is
     /// refused. `command_of` runs on a thread of the server, so it must not block. A rule that depends on the
     /// state belongs in `apply`.
+    ///
+    /// With shards, the command must have the same routing key in each retry. For
+    /// [`connect_sharded`](crate::connect_sharded), that key must be a part of the request.
     #[must_use = "only the returned handle serves these requests"]
     pub fn with_write_requests<C: Identity, R: Serialize + DeserializeOwned + 'static>(
         mut self,
         command_of: impl Fn(C, R) -> Result<M::Command, Error> + Send + Sync + 'static,
-    ) -> Service<S, M> {
+    ) -> Handle<K> {
         ServerParts::restrict(&mut self.server).callers.convert_writes::<M, C, R>(command_of);
         self
     }
 
-    /// Does the same as [`Service::with_write_requests`] for `/raft/v1/query`. `query_of` sees each item of
+    /// Does the same as [`Handle::with_write_requests`] for `/raft/v1/query`. `query_of` sees each item of
     /// a batch.
     #[must_use = "only the returned handle serves these requests"]
     pub fn with_query_requests<C: Identity, R: Serialize + DeserializeOwned + 'static>(
         mut self,
         query_of: impl Fn(C, R) -> Result<M::Query, Error> + Send + Sync + 'static,
-    ) -> Service<S, M>
+    ) -> Handle<K>
     where
         M: Queries,
     {
@@ -90,11 +92,24 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
         self.with_queries()
     }
 
+    /// Opens only `/raft/v1/query`, for the [`Queries`] of remote clients and of `raftctl query`. It has no
+    /// effect together with [`Handle::with_client_api`].
+    #[must_use = "only the returned handle serves queries"]
+    pub fn with_queries(mut self) -> Handle<K>
+    where
+        M: Queries,
+    {
+        let server: &mut ServerParts = ServerParts::make_mut(&mut self.server);
+        self.kind.add_queries(server);
+        server.open_queries();
+        self
+    }
+
     /// Opens `/raft/v1/write`, `/raft/v1/session` and `/raft/v1/query`. Every caller with the role `client`
-    /// can then submit any command, past your handlers. [`Service::with_command_check`] opens them with a
+    /// can then submit any command, past your handlers. [`Handle::with_command_check`] opens them with a
     /// check.
     #[must_use = "only the returned handle serves these routes"]
-    pub fn with_client_routes(mut self) -> Service<S, M> {
+    pub fn with_client_routes(mut self) -> Handle<K> {
         ServerParts::make_mut(&mut self.server).closed = &[];
         self
     }
@@ -109,38 +124,42 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     pub fn with_command_check(
         mut self,
         check: impl Fn(&HttpRequest, &M::Command) -> Result<(), Error> + Send + Sync + 'static,
-    ) -> Service<S, M> {
-        add_check(&mut self.server, check);
+    ) -> Handle<K> {
+        ServerParts::restrict(&mut self.server).command_check.add::<M::Command, true>(
+            move |request, command| check(request, command).map_err(|error| error.for_client()),
+        );
         self
     }
 
     /// Replaces the client API, `/raft/v1/write`, `/raft/v1/query` and `/raft/v1/session`, with your own
     /// protocol. No client can then submit a command past your handlers.
-    /// [`connect`](crate::connect), `raftctl write` and `raftctl query` then no longer work.
+    /// [`connect`](crate::connect), `raftctl write` and `raftctl query` then no longer work. The routes of
+    /// `raftctl shard` remain.
     ///
-    /// Unlike those of [`Service::serve`], these routes can have paths under `/raft/`. There, a `GET` request
+    /// Unlike those of [`Handle::serve`], these routes can have paths under `/raft/`. There, a `GET` request
     /// needs only the role `viewer`, so use no wildcard that matches such a path.
     #[must_use = "only the returned handle serves these routes"]
     pub fn with_client_api(
         mut self,
         routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static,
-    ) -> Service<S, M> {
-        ServerParts::restrict(&mut self.server).own_api = Some(with_handle(self.clone(), routes));
+    ) -> Handle<K> {
+        let api: Routes = self.kind.complete_api(&self.server, with_handle(self.clone(), routes));
+        ServerParts::restrict(&mut self.server).own_api = Some(api);
         self
     }
 
     /// Declares that your routes at `prefix` and below it check their own callers, so that they can be a
     /// public API. `"/"` covers all routes that you pass to `serve` or `serve_axum`. Call this once for each
-    /// prefix. Prefer [`Service::with_login`], which no handler can forget.
+    /// prefix. Prefer [`Handle::with_login`], which no handler can forget.
     ///
     /// For these paths, the node accepts every `Host` and `Origin`, needs no certificate or token, and leaves
     /// the header `Authorization` to you. So login, CORS and CSRF protection are your job, also in a wildcard
     /// route or a fallback. The limits for bodies and connections still apply.
     ///
-    /// The routes of the framework and of [`Service::with_client_api`] stay protected. A default service in
+    /// The routes of the framework and of [`Handle::with_client_api`] stay protected. A default service in
     /// the latter is dropped.
     ///
-    /// Together with [`Service::with_client_api`], actix-web's `match_pattern()` gives the middleware of a
+    /// Together with [`Handle::with_client_api`], actix-web's `match_pattern()` gives the middleware of a
     /// scope a public prefix instead of the pattern of a public route. Base a login check there on
     /// `match_info().as_str()`.
     ///
@@ -150,133 +169,25 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     #[must_use = "only the returned handle serves public routes"]
     #[track_caller]
     #[doc(alias("CORS", "allowed_hosts", "allowed_origins"))]
-    pub fn with_public_routes(mut self, prefix: &str) -> Service<S, M> {
+    pub fn with_public_routes(mut self, prefix: &str) -> Handle<K> {
         ServerParts::make_mut(&mut self.server).public.add(prefix);
         self
     }
 
     /// Serves your actix-web routes, the other nodes, the client API, the admin routes, the metrics and the
-    /// dashboard. Until you call this, the other nodes can't reach this one, so it has no quorum.
+    /// dashboard. With shards, it also serves the routes of `raftctl shard`. Until you call this, the other
+    /// nodes can't reach this one, so it has no quorum.
     ///
     /// Returns the exit code for the process after SIGINT or SIGTERM, or when the node stops.
     /// [`run()`](raft_net_http::run()) describes the shutdown.
     ///
     /// With TLS or tokens, your routes need the role `client`, unless they are behind a
-    /// [login](Service::with_login) or [public](Service::with_public_routes). They never receive requests
+    /// [login](Handle::with_login) or [public](Handle::with_public_routes). They never receive requests
     /// for `/metrics`, `/livez`, `/readyz` or paths under `/raft/`. If a handler panics, its client gets
     /// status 504 with `"done":"maybe"`.
     pub async fn serve(self, routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static) -> ExitCode {
         self.server.clone().serve(with_handle(self, routes), None).await
     }
-}
-
-impl<S: 'static, M: Sharded> ShardedService<S, M> {
-    /// Does the same as [`Service::with_login`].
-    #[must_use = "only the returned handle has the login"]
-    pub fn with_login(mut self, login: Login) -> ShardedService<S, M> {
-        ServerParts::restrict(&mut self.server).callers.login = Some(login);
-        self
-    }
-
-    /// Does the same as [`Service::with_open_routes`].
-    #[must_use = "only the returned handle serves these routes"]
-    pub fn with_open_routes(
-        mut self,
-        routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static,
-    ) -> ShardedService<S, M> {
-        ServerParts::make_mut(&mut self.server).open = Some(with_handle(self.clone(), routes));
-        self
-    }
-
-    /// Does the same as [`Service::with_write_requests`]. The command must have the same routing key in each
-    /// retry. For [`connect_sharded`](crate::connect_sharded), that key must be a part of the request.
-    #[must_use = "only the returned handle serves these requests"]
-    pub fn with_write_requests<C: Identity, R: Serialize + DeserializeOwned + 'static>(
-        mut self,
-        command_of: impl Fn(C, R) -> Result<M::Command, Error> + Send + Sync + 'static,
-    ) -> ShardedService<S, M> {
-        ServerParts::restrict(&mut self.server).callers.convert_writes::<M, C, R>(command_of);
-        self
-    }
-
-    /// Does the same as [`Service::with_query_requests`].
-    #[must_use = "only the returned handle serves these requests"]
-    pub fn with_query_requests<C: Identity, R: Serialize + DeserializeOwned + 'static>(
-        mut self,
-        query_of: impl Fn(C, R) -> Result<M::Query, Error> + Send + Sync + 'static,
-    ) -> ShardedService<S, M> {
-        ServerParts::restrict(&mut self.server).callers.convert_queries::<M, C, R>(query_of);
-        self
-    }
-
-    /// Does the same as [`Service::with_client_routes`].
-    #[must_use = "only the returned handle serves these routes"]
-    pub fn with_client_routes(mut self) -> ShardedService<S, M> {
-        ServerParts::make_mut(&mut self.server).closed = &[];
-        self
-    }
-
-    /// Opens only `/raft/v1/query`.
-    #[must_use = "only the returned handle serves queries"]
-    pub fn with_queries(mut self) -> ShardedService<S, M> {
-        ServerParts::make_mut(&mut self.server).open_queries();
-        self
-    }
-
-    /// Does the same as [`Service::with_command_check`].
-    #[must_use = "only the returned handle checks commands"]
-    pub fn with_command_check(
-        mut self,
-        check: impl Fn(&HttpRequest, &M::Command) -> Result<(), Error> + Send + Sync + 'static,
-    ) -> ShardedService<S, M> {
-        add_check(&mut self.server, check);
-        self
-    }
-
-    /// Does the same as [`Service::with_client_api`]. The routes of `raftctl shard` remain.
-    #[must_use = "only the returned handle serves these routes"]
-    pub fn with_client_api(
-        mut self,
-        routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static,
-    ) -> ShardedService<S, M> {
-        let api: ShardApi<M> =
-            ShardApi::new(self.node(), &self.server.endpoint).with_guard(self.settings().admin_guard());
-        let own: Routes = with_handle(self.clone(), routes);
-        let all: Routes = Arc::new(move |app| own(app.configure(api.map_routes())));
-        ServerParts::restrict(&mut self.server).own_api = Some(all);
-        self
-    }
-
-    /// Does the same as [`Service::with_public_routes`].
-    ///
-    /// # Panics
-    ///
-    /// `prefix` is reserved for the framework, or is not a plain path such as `/api/v1`.
-    #[must_use = "only the returned handle serves public routes"]
-    #[track_caller]
-    pub fn with_public_routes(mut self, prefix: &str) -> ShardedService<S, M> {
-        ServerParts::make_mut(&mut self.server).public.add(prefix);
-        self
-    }
-
-    /// Returns the admin routes, which also find the [client addresses](Admin::client_addresses) of members.
-    pub fn admin(&self) -> &Admin {
-        &self.server.admin
-    }
-
-    /// Does the same as [`Service::serve`], and also serves the routes of `raftctl shard`.
-    pub async fn serve(self, routes: impl Fn(&mut web::ServiceConfig) + Clone + Send + 'static) -> ExitCode {
-        self.server.clone().serve(with_handle(self, routes), None).await
-    }
-}
-
-fn add_check<C: 'static>(
-    server: &mut Arc<ServerParts>,
-    check: impl Fn(&HttpRequest, &C) -> Result<(), Error> + Send + Sync + 'static,
-) {
-    let checks = &mut ServerParts::restrict(server).command_check;
-    checks
-        .add::<C, true>(move |request, command| check(request, command).map_err(|error| error.for_client()));
 }
 
 /// Makes `handle` available to the handlers of `routes`.
@@ -291,28 +202,16 @@ fn with_handle(
     })
 }
 
-impl<S: 'static, M: BatchStateMachine> FromRequest for Service<S, M> {
+impl<K: Kind + 'static> FromRequest for Handle<K> {
     type Error = actix_web::Error;
-    type Future = Ready<Result<Service<S, M>, actix_web::Error>>;
+    type Future = Ready<Result<Handle<K>, actix_web::Error>>;
 
     fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
-        ready(handle_of(request))
+        Embedded::hold_node_for(request);
+        ready(request.app_data::<Handle<K>>().cloned().ok_or_else(|| {
+            let wanted: &str = type_name::<Handle<K>>();
+            let message = format!("the handler needs a {wanted}, which this server does not have\n");
+            ErrorInternalServerError(message)
+        }))
     }
-}
-
-impl<S: 'static, M: Sharded> FromRequest for ShardedService<S, M> {
-    type Error = actix_web::Error;
-    type Future = Ready<Result<ShardedService<S, M>, actix_web::Error>>;
-
-    fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
-        ready(handle_of(request))
-    }
-}
-
-fn handle_of<H: Clone + 'static>(request: &HttpRequest) -> Result<H, actix_web::Error> {
-    Embedded::hold_node_for(request);
-    request.app_data::<H>().cloned().ok_or_else(|| {
-        let wanted: &str = type_name::<H>();
-        ErrorInternalServerError(format!("the handler needs a {wanted}, which this server does not have\n"))
-    })
 }

@@ -1,51 +1,84 @@
-//! The handle to a running sharded service.
+//! The kind of service with shards: its node, its queries, its feeds and its outboxes.
 
-use std::{fmt, marker::PhantomData, sync::Arc};
+pub(crate) mod start;
+
+use std::{marker::PhantomData, sync::Arc};
 
 use raft_actor::{
     Consistency, FeedEvent, FeedReader, Groups, SerdeMachine, ShardId, Sharded, ShardedNode,
     StateMachineError,
+    internal::KeyedRequest,
     shards::{shard_of, shard_of_query},
-    status::Alarm,
 };
-use raft_actor_admin::{Admin, prometheus_client::registry::Registry};
-use raft_actor_client::error::Done;
+use raft_actor_admin::Admin;
 use raft_net_http::{
     Endpoint, Settings, ShardApi,
-    api::submit_sharded,
-    internal::{HttpAddresses, submit_keyed_to_shard},
+    api::{Failure, submit_sharded},
+    internal::{HttpAddresses, Refusal, submit_keyed_to_shard},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
+use self::start::ShardedSetup;
 use crate::{
     error::Error,
     event_stream::number_of,
-    idempotency_key::IdempotencyKey,
-    plain_write::PlainWrite,
+    handle::Handle,
+    kind::{Hooks, Kind},
     server_parts::{Nodes, Routes, ServerParts},
     session::Session,
 };
 
 /// A handle to a running node of a sharded application. Each shard has a state `S`, which implements
-/// [`Sharded`]. [`ShardedService::start`] returns the handle.
+/// [`Sharded`]. [`ShardedService::start`](ShardedService#method.start) returns the handle.
 ///
 /// Every node accepts requests for every shard. Like a [`Service`](crate::Service), the handle is cheap to
 /// clone, and is an extractor for actix-web. With axum, make it the state of the router.
 ///
 /// `M` is the state machine around `S`. Only a [`CustomShardedService`] changes it.
-pub struct ShardedService<S, M: Sharded = SerdeMachine<S>> {
+pub type ShardedService<S, M = SerdeMachine<S>> = Handle<Shards<S, M>>;
+
+/// A sharded service that runs its state machine as it is, with its own encoding and snapshots. See
+/// [`ShardedService::custom`](CustomShardedService#method.custom).
+pub type CustomShardedService<M> = ShardedService<M, M>;
+
+/// The [`Kind`] of a [`ShardedService`]: several Raft groups, whose shards have the state `S`.
+pub struct Shards<S, M: Sharded = SerdeMachine<S>> {
     node: ShardedNode<M>,
     groups: Groups,
-    pub(crate) server: Arc<ServerParts>,
     state: PhantomData<fn() -> S>,
 }
 
-/// A sharded service that runs its state machine as it is, with its own encoding and snapshots. See
-/// [`ShardedService::custom`].
-pub type CustomShardedService<M> = ShardedService<M, M>;
+impl<S, M: Sharded> Kind for Shards<S, M> {
+    type Machine = M;
+}
+
+impl<S, M: Sharded> Hooks<M> for Shards<S, M> {
+    type Setup = ShardedSetup<M>;
+
+    fn submit(
+        &self,
+        session: Session,
+        command: M::Command,
+    ) -> impl Future<Output = Result<M::Output, Failure>> + Send {
+        submit_sharded(&self.node, session.headers, session.shard, command)
+    }
+
+    fn submit_keyed(
+        &self,
+        request: KeyedRequest,
+        command: M::Command,
+    ) -> impl Future<Output = Result<M::Output, Refusal>> + Send {
+        submit_keyed_to_shard(&self.node, request, command)
+    }
+
+    fn complete_api(&self, server: &ServerParts, own: Routes) -> Routes {
+        let api = ShardApi::new(&self.node, &server.endpoint).with_guard(server.settings.admin_guard());
+        Arc::new(move |app| own(app.configure(api.map_routes())))
+    }
+}
 
 impl<S: 'static, M: Sharded> ShardedService<S, M> {
-    pub(crate) fn new(
+    fn new(
         node: ShardedNode<M>,
         groups: Groups,
         settings: Settings,
@@ -59,76 +92,7 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
         let api: Routes = Arc::new(move |app| api.routes()(app));
         let nodes = Nodes::Sharded(groups.clone());
         let server = ServerParts::new(nodes, settings, endpoint, api, admin, node.feed_history());
-        ShardedService { node, groups, server: Arc::new(server), state: PhantomData }
-    }
-
-    /// Adds a source of alarms for `raftctl`, the metrics and the dashboard. See [`Admin::with_alarms`].
-    pub fn with_alarms<F: Future<Output = Vec<Alarm>> + 'static>(
-        self,
-        check: impl Fn() -> F + Send + Sync + 'static,
-    ) -> ShardedService<S, M> {
-        // All clones of an `Admin` share their alarms.
-        self.server.admin.clone().with_alarms(check);
-        self
-    }
-
-    /// Adds metrics of your application to `GET /metrics`. See [`Admin::with_metrics`].
-    pub fn with_metrics<F: Future<Output = Registry> + 'static>(
-        self,
-        read: impl Fn() -> F + Send + Sync + 'static,
-    ) -> ShardedService<S, M> {
-        self.server.admin.clone().with_metrics(read);
-        self
-    }
-
-    /// Submits a command to its shard, and returns its output once it is committed and applied. It uses
-    /// the key of its request as [`Service::write`](crate::Service::write) does.
-    ///
-    /// # Errors
-    ///
-    /// See [`ShardedNode::write`]. [`Error::done`] says whether the command may have been applied.
-    pub async fn write(&self, command: M::Command) -> Result<M::Output, Error> {
-        self.write_in(Session::default(), command).await
-    }
-
-    /// Does the same as [`ShardedService::write`] in the session of a request. The command is applied once,
-    /// however often the client retries, even if the shard moves. If the request names no session, this is a
-    /// plain write.
-    ///
-    /// A session belongs to one shard, which the request names in the header `raft-shard`. A session
-    /// identifies a write by its sequence number, so a second command of one request fails.
-    ///
-    /// # Errors
-    ///
-    /// The same as [`ShardedService::write`], or the header is missing or names another shard, or the session
-    /// has expired or no longer has the output.
-    pub async fn write_in(&self, session: Session, command: M::Command) -> Result<M::Output, Error> {
-        if let Some(write) = PlainWrite::of(session) {
-            return write
-                .submit::<M, _>(command, |key, command| submit_keyed_to_shard(&self.node, key, command))
-                .await;
-        }
-        let write = session.begin(&self.server, &command)?;
-        let output = submit_sharded(&self.node, session.headers, session.shard, command).await?;
-        write.into_iter().for_each(|write| write.end(Done::Yes));
-        Ok(output)
-    }
-
-    /// Does the same as [`Service::write_once`](crate::Service::write_once), also if the shard moves. This
-    /// usually takes two writes, because the key has a shard of its own. A retry must have the same routing
-    /// key, so derive a new id from the request or [its key](IdempotencyKey::as_str).
-    ///
-    /// # Errors
-    ///
-    /// The same as [`ShardedService::write`] and [`Service::write_once`](crate::Service::write_once).
-    pub async fn write_once(
-        &self,
-        key: IdempotencyKey,
-        user: impl AsRef<[u8]>,
-        command: M::Command,
-    ) -> Result<M::Output, Error> {
-        let submit = |request, command| submit_keyed_to_shard(&self.node, request, command);
-        key.write::<M, _>(&self.server.endpoint, user, command, submit).await
+        Handle { kind: Shards { node, groups, state: PhantomData }, server: Arc::new(server) }
     }
 
     /// Sends a query to its shard, and returns the answer. The read is linearizable.
@@ -146,9 +110,9 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
     ///
     /// The same as [`ShardedService::query`].
     pub async fn query_with(&self, consistency: Consistency, query: M::Query) -> Result<M::Answer, Error> {
-        let shards: u32 = self.node.shard_count().await?;
+        let shards: u32 = self.kind.node.shard_count().await?;
         let shard: ShardId = shard_of_query::<M>(&query, shards)?;
-        Ok(self.node.query_in(shard, consistency, query).await?)
+        Ok(self.kind.node.query_in(shard, consistency, query).await?)
     }
 
     /// Sends a query to all shards, 32 at a time, and returns their answers in the order of the shards. Each
@@ -159,7 +123,7 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
     ///
     /// The same as [`ShardedService::query`], for the first shard that fails.
     pub async fn query_all(&self, query: M::Query) -> Result<Vec<M::Answer>, Error> {
-        Ok(self.node.query_all(query).await?)
+        Ok(self.kind.node.query_all(query).await?)
     }
 
     /// Sends a query to its shard, and again after each change of the shard, until `look` returns `Some`.
@@ -172,7 +136,7 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
         query: M::Query,
         look: impl FnMut(M::Answer) -> Option<R>,
     ) -> Result<R, Error> {
-        Ok(self.node.wait_for(query, look).await?)
+        Ok(self.kind.node.wait_for(query, look).await?)
     }
 
     /// Follows the [`Feed`](crate::Feed) of the shard with this routing key, like
@@ -187,8 +151,8 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
         routing_key: &[u8],
         after: Option<u64>,
     ) -> Result<FeedReader<E>, Error> {
-        let shard = shard_of(routing_key, self.node.shard_count().await?);
-        Ok(self.node.follow(shard, after).await?)
+        let shard = shard_of(routing_key, self.kind.node.shard_count().await?);
+        Ok(self.kind.node.follow(shard, after).await?)
     }
 
     /// Does the same as [`Service::follow_from`](crate::Service::follow_from) for the shard with this routing
@@ -196,7 +160,7 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
     ///
     /// # Errors
     ///
-    /// The same as [`ShardedService::follow`], or the id is malformed.
+    /// The same as [`follow`](ShardedService#method.follow), or the id is malformed.
     pub async fn follow_from<E: Serialize + DeserializeOwned>(
         &self,
         routing_key: &[u8],
@@ -219,7 +183,7 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
         E: Serialize + DeserializeOwned,
         F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
     {
-        self.node.deliver_outbox(name, send);
+        self.kind.node.deliver_outbox(name, send);
     }
 
     /// Delivers several events of a named outbox at a time, at least once and in any order. See
@@ -227,7 +191,7 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
     ///
     /// # Panics
     ///
-    /// `concurrency` is 0, or [`ShardedService::deliver_outbox`] would panic.
+    /// `concurrency` is 0, or [`deliver_outbox`](ShardedService#method.deliver_outbox) would panic.
     pub fn deliver_outbox_concurrently<E, F>(
         &self,
         name: &'static str,
@@ -237,7 +201,7 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
         E: Serialize + DeserializeOwned,
         F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
     {
-        self.node.deliver_outbox_concurrently(name, concurrency, send);
+        self.kind.node.deliver_outbox_concurrently(name, concurrency, send);
     }
 
     /// Delivers each event of each shard's [`Outbox`](crate::Outbox) at least once, in order within the
@@ -251,34 +215,22 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
         E: Serialize + DeserializeOwned,
         F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
     {
-        self.node.deliver(name, acknowledgement, send);
+        self.kind.node.deliver(name, acknowledgement, send);
     }
 
     /// Returns the node, to read and change the shard map.
     pub fn node(&self) -> &ShardedNode<M> {
-        &self.node
+        &self.kind.node
     }
 
     /// Returns the Raft groups of this process, for their status and to shut them down.
     pub fn groups(&self) -> &Groups {
-        &self.groups
-    }
-
-    /// Returns the settings of the node.
-    pub fn settings(&self) -> &Settings {
-        &self.server.settings
+        &self.kind.groups
     }
 }
 
-impl<S, M: Sharded> Clone for ShardedService<S, M> {
-    fn clone(&self) -> ShardedService<S, M> {
-        let ShardedService { node, groups, server, state } = self;
-        ShardedService { node: node.clone(), groups: groups.clone(), server: server.clone(), state: *state }
-    }
-}
-
-impl<S, M: Sharded> fmt::Debug for ShardedService<S, M> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ShardedService({})", self.node.id())
+impl<S, M: Sharded> Clone for Shards<S, M> {
+    fn clone(&self) -> Shards<S, M> {
+        Shards { node: self.node.clone(), groups: self.groups.clone(), state: PhantomData }
     }
 }

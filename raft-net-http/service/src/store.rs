@@ -50,7 +50,7 @@ pub use self::{simulated::simulation, standalone::Standalone};
 #[doc(inline)]
 pub use crate::__store_newtype_key as newtype_key;
 use crate::{
-    Service, ServiceBuilder, builder::Machine, initial_state::InitialState, offline::program::Program,
+    Service, ServiceBuilder, initial_state::InitialState, offline::program::Program, single::start::Machine,
 };
 
 /// The result of an access to the tables.
@@ -66,9 +66,9 @@ pub fn builder<S: Store>() -> ServiceBuilder<View<'static>, StoreMachine<S>> {
     let mut builder = ServiceBuilder::new(machine, StoreMachine::view, |_| {
         Program::stored::<StoreMachine<S>>(S::VERSION, Box::new(offline::Tables::of::<S>()))
     });
-    builder.initial_state =
+    builder.setup.initial_state =
         Some(|settings, _| Ok(InitialState::of_store(&settings.data, &Schema(S::TABLES).queues().collect())));
-    builder.unlisted_tables = |machine| unlisted::notice(&machine.new_view());
+    builder.setup.unlisted_tables = |machine| unlisted::notice(&machine.new_view());
     builder
 }
 

@@ -1,0 +1,259 @@
+//! The kind of service with one Raft group: its node, its reads, its feed and its outboxes.
+
+pub(crate) mod start;
+
+use std::sync::Arc;
+
+use raft_actor::{
+    BatchStateMachine, ClusterTime, Consistency, FeedEvent, FeedReader, Node, Queries, SerdeMachine,
+    Sessions, StateMachineError,
+    internal::{FeedHistory, KeyedRequest},
+    sessions::SessionCommand,
+};
+use raft_actor_admin::Admin;
+use raft_net_http::{
+    Api, Endpoint, Settings,
+    api::{Failure, submit_in},
+    internal::{HttpAddresses, Refusal, submit_keyed},
+};
+use serde::{Serialize, de::DeserializeOwned};
+
+use self::start::SingleSetup;
+use crate::{
+    error::Error,
+    event_stream::number_of,
+    handle::Handle,
+    kind::{Hooks, Kind},
+    leading::Leading,
+    server_parts::{Nodes, Routes, ServerParts},
+    session::Session,
+};
+
+/// A handle to a running node whose state is `S`. [`Service::start`] returns it.
+///
+/// Clones are cheap, refer to the same node, and work on any thread. The handle is an extractor for the
+/// handlers that you pass to [`Service::serve`]. With axum, make it the state of the router.
+///
+/// `M` is the state machine around `S`. Only a [`CustomService`] changes it.
+pub type Service<S, M = SerdeMachine<S>> = Handle<Single<S, M>>;
+
+/// A service that runs its state machine as it is, with its own encoding and snapshots. See
+/// [`Service::custom`].
+pub type CustomService<M> = Service<M, M>;
+
+/// The [`Kind`] of a [`Service`]: one Raft group, whose state is `S`.
+pub struct Single<S, M: BatchStateMachine = SerdeMachine<S>> {
+    node: Node<Sessions<M>>,
+    state: fn(&M) -> &S,
+}
+
+impl<S, M: BatchStateMachine> Kind for Single<S, M> {
+    type Machine = M;
+}
+
+impl<S, M: BatchStateMachine> Hooks<M> for Single<S, M> {
+    type Setup = SingleSetup<S, M>;
+
+    fn submit(
+        &self,
+        session: Session,
+        command: M::Command,
+    ) -> impl Future<Output = Result<M::Output, Failure>> + Send {
+        submit_in(&self.node, session.headers, command)
+    }
+
+    fn submit_keyed(
+        &self,
+        request: KeyedRequest,
+        command: M::Command,
+    ) -> impl Future<Output = Result<M::Output, Refusal>> + Send {
+        submit_keyed(&self.node, request, command)
+    }
+
+    fn add_queries(&self, server: &mut ServerParts)
+    where
+        M: Queries,
+    {
+        server.api = routes_of(Api::new(&self.node, &server.endpoint), &server.settings);
+    }
+}
+
+impl<S: 'static, M: BatchStateMachine> Service<S, M> {
+    fn new(
+        node: Node<Sessions<M>>,
+        state: fn(&M) -> &S,
+        settings: Settings,
+        found: HttpAddresses,
+    ) -> Service<S, M> {
+        let endpoint = Endpoint::new(settings.cluster_id, settings.node_id, node.inbox())
+            .with_sharding(false)
+            .with_http_addresses(found);
+        let api = routes_of(Api::without_queries(&node, &endpoint), &settings);
+        let admin: Admin = Admin::new(&node, &endpoint).with_guard(settings.admin_guard());
+        let nodes = Nodes::Single((&node).into());
+        let server = ServerParts::new(nodes, settings, endpoint, api, admin, FeedHistory::of(&node));
+        Handle { kind: Single { node, state }, server: Arc::new(server) }
+    }
+
+    /// Reads the state, including every write that succeeded before the read began (a linearizable read). The
+    /// node applies no commands while `look` runs.
+    ///
+    /// # Errors
+    ///
+    /// See [`Node::read`]. You can repeat a read after any error.
+    pub async fn read<R: Send + 'static>(
+        &self,
+        look: impl FnOnce(&S) -> R + Send + 'static,
+    ) -> Result<R, Error> {
+        self.read_with(Consistency::Linearizable, look).await
+    }
+
+    /// Reads the state with another consistency level.
+    ///
+    /// # Errors
+    ///
+    /// See [`Node::read_with`].
+    pub async fn read_with<R: Send + 'static>(
+        &self,
+        consistency: Consistency,
+        look: impl FnOnce(&S) -> R + Send + 'static,
+    ) -> Result<R, Error> {
+        let state = self.kind.state;
+        Ok(self.kind.node.read_with(consistency, move |sessions| look(state(sessions.machine()))).await?)
+    }
+
+    /// Does the same as [`Service::read`], and also passes the time of the cluster to `look`. See
+    /// [`Node::read_with_time`].
+    ///
+    /// # Errors
+    ///
+    /// The same as [`Service::read`].
+    pub async fn read_with_time<R: Send + 'static>(
+        &self,
+        look: impl FnOnce(&S, ClusterTime) -> R + Send + 'static,
+    ) -> Result<R, Error> {
+        let state = self.kind.state;
+        let look = move |sessions: &Sessions<M>, now| look(state(sessions.machine()), now);
+        Ok(self.kind.node.read_with_time(Consistency::Linearizable, look).await?)
+    }
+
+    /// Calls `look` on the local state, and again after each batch of commands, until it returns `Some`.
+    ///
+    /// # Errors
+    ///
+    /// See [`Node::wait_for`].
+    pub async fn wait_for<R: Send + 'static>(
+        &self,
+        mut look: impl FnMut(&S) -> Option<R> + Send + 'static,
+    ) -> Result<R, Error> {
+        let state = self.kind.state;
+        Ok(self.kind.node.wait_for(move |sessions| look(state(sessions.machine()))).await?)
+    }
+
+    /// Follows the [`Feed`](crate::Feed) of the state after the event with this number, or from now on. See
+    /// [`Node::follow`]. An [`EventStream`](crate::EventStream) sends the result to a browser.
+    ///
+    /// # Errors
+    ///
+    /// See [`Node::follow`].
+    pub async fn follow<E: Serialize + DeserializeOwned>(
+        &self,
+        after: Option<u64>,
+    ) -> Result<FeedReader<E>, Error> {
+        Ok(self.kind.node.follow(after).await?)
+    }
+
+    /// Does the same as [`Service::follow`] after a stored [`FeedReader::last_id`]. If that is from another
+    /// history, such as a cluster that was deleted, the reader gets [`Behind`](crate::FeedError::Behind).
+    ///
+    /// # Errors
+    ///
+    /// The same as [`Service::follow`], or the id is malformed.
+    pub async fn follow_from<E: Serialize + DeserializeOwned>(
+        &self,
+        id: &str,
+    ) -> Result<FeedReader<E>, Error> {
+        self.follow(Some(number_of(&self.server.history, id)?)).await
+    }
+
+    /// Delivers each event of a named outbox from the leader, at least once and in order. Call this on every
+    /// node, once for each outbox. See [`Node::deliver_outbox`].
+    ///
+    /// # Panics
+    ///
+    /// The state has no outbox with this name, or it has a delivery already.
+    pub fn deliver_outbox<E, F>(
+        &self,
+        name: &'static str,
+        send: impl Fn(FeedEvent<E>) -> F + Send + Sync + 'static,
+    ) where
+        E: Serialize + DeserializeOwned,
+        F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
+    {
+        self.kind.node.deliver_outbox(name, send);
+    }
+
+    /// Delivers several events of a named outbox at a time, at least once and in any order. See
+    /// [`Node::deliver_outbox_concurrently`].
+    ///
+    /// # Panics
+    ///
+    /// `concurrency` is 0, or [`Service::deliver_outbox`] would panic.
+    pub fn deliver_outbox_concurrently<E, F>(
+        &self,
+        name: &'static str,
+        concurrency: usize,
+        send: impl Fn(FeedEvent<E>) -> F + Send + Sync + 'static,
+    ) where
+        E: Serialize + DeserializeOwned,
+        F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
+    {
+        self.kind.node.deliver_outbox_concurrently(name, concurrency, send);
+    }
+
+    /// Delivers each event of the state's [`Outbox`](crate::Outbox) from the leader, at least once and in
+    /// order. Call this once on every node. See [`Node::deliver`].
+    pub fn deliver<E, F>(
+        &self,
+        name: &'static str,
+        acknowledgement: impl Fn(u64) -> M::Command + Send + Sync + 'static,
+        send: impl Fn(FeedEvent<E>) -> F + Send + Sync + 'static,
+    ) where
+        E: Serialize + DeserializeOwned,
+        F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
+    {
+        self.kind.node.deliver(
+            name,
+            move |number| SessionCommand::WithoutSession(acknowledgement(number)),
+            send,
+        );
+    }
+
+    /// Runs a task in each term that this node leads, and drops it when the leadership ends. See
+    /// [`Node::while_leading`].
+    pub fn while_leading<T: Future<Output = ()> + Send + 'static>(
+        &self,
+        name: &'static str,
+        mut task: impl FnMut(Leading<S, M>) -> T + Send + 'static,
+    ) {
+        self.server.note_leader_task(name);
+        let state = self.kind.state;
+        self.kind.node.while_leading(name, move |leading| task(Leading { leading, state }));
+    }
+
+    /// Returns the node, for its status, events, membership changes and backups.
+    pub fn node(&self) -> &Node<Sessions<M>> {
+        &self.kind.node
+    }
+}
+
+fn routes_of<M: BatchStateMachine>(api: Api<M>, settings: &Settings) -> Routes {
+    let api = api.with_guard(settings.admin_guard());
+    Arc::new(move |app| api.routes()(app))
+}
+
+impl<S, M: BatchStateMachine> Clone for Single<S, M> {
+    fn clone(&self) -> Single<S, M> {
+        Single { node: self.node.clone(), state: self.state }
+    }
+}
