@@ -55,8 +55,11 @@ step_features() {
     forwards raft-net-http tls certificates
     cargo clippy --locked --package raft-actor --no-default-features -- -D warnings
     cargo clippy --locked --package raft-actor --no-default-features --features tokio -- -D warnings
+    cargo clippy --locked --package raft-storage-file --features store -- -D warnings
+    cargo clippy --locked --package raft-storage-file --features tool -- -D warnings
     cargo clippy --locked --package raft-service --no-default-features -- -D warnings
     cargo clippy --locked --package raft-service --no-default-features --features redb -- -D warnings
+    cargo clippy --locked --package raft-service --no-default-features --features simulator -- -D warnings
     cargo clippy --locked --package raft-service --no-default-features --features openapi -- -D warnings
 }
 

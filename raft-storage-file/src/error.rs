@@ -1,8 +1,25 @@
-//! Helpers to create errors that name the operation and the file.
+//! The errors of this crate. Most name the operation and the file.
 
-use std::{io, path::Path};
+use std::{error::Error, fmt, io, path::Path};
 
-use raft_actor::storage::StorageError;
+use raft_actor::{internal::ReplicaContents, storage::StorageError};
+
+/// The error of a state on disk that the node may replace once a leader has responded.
+#[derive(Debug)]
+pub struct NeedsLeader {
+    /// Why the state is unusable.
+    pub problem: String,
+    /// What the node would lose with it.
+    pub contents: ReplicaContents,
+}
+
+impl fmt::Display for NeedsLeader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.problem)
+    }
+}
+
+impl Error for NeedsLeader {}
 
 /// Converts an error of the operating system. Adds the operation and the file.
 pub(crate) fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StorageError {
@@ -34,7 +51,7 @@ pub(crate) fn corrupt(path: &Path, offset: u64, detail: impl Into<String>) -> St
 }
 
 /// Reports intact data that this program does not understand.
-pub(crate) fn unknown_format(path: &Path, detail: impl std::fmt::Display) -> StorageError {
+pub(crate) fn unknown_format(path: &Path, detail: impl fmt::Display) -> StorageError {
     StorageError::Refused(format!(
         "{} has an unknown format: {detail}; start the program version that wrote the directory",
         path.display()

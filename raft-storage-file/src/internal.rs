@@ -2,6 +2,11 @@
 
 use std::{path::Path, sync::Arc};
 
+#[cfg(feature = "store")]
+pub use crate::store::{
+    dump::{Dump, Importer, Item, TableTypes},
+    opening::Place,
+};
 #[cfg(feature = "tool")]
 pub use crate::tools::database::check_database;
 use crate::{
@@ -9,7 +14,8 @@ use crate::{
     tools::read_only_disk::ReadOnlyDisk,
 };
 pub use crate::{
-    layout::{Layout, is_foreign},
+    error::NeedsLeader,
+    layout::{Layout, STORE_FOLDER, STORE_MARKER, is_foreign, store_database},
     tools::{
         convert, inspect, repair,
         stopped::{StoppedGroup, open_stopped},

@@ -16,6 +16,20 @@ pub(crate) const FORMAT_MAJOR: u16 = 1;
 pub(crate) const FORMAT_MINOR: u16 = 0;
 
 pub(crate) const SHARED_FOLDER: &str = "wal";
+/// The lock file of a log or a store.
+pub(crate) const LOCK_FILE: &str = "LOCK";
+
+/// The directory of the store, in a data directory.
+pub const STORE_FOLDER: &str = "store";
+/// The empty file that shows that a data directory is that of a store.
+pub const STORE_MARKER: &str = "HAS-STORE";
+/// The database of the store, and the checksums of its pages.
+pub(crate) const STORE_FILES: [&str; 2] = ["state.redb", "checksums"];
+
+/// Returns the path of the store's database in a data directory.
+pub fn store_database(data: &Path) -> PathBuf {
+    data.join(STORE_FOLDER).join(STORE_FILES[0])
+}
 
 /// The paths of all files in the directory of a log.
 #[derive(Clone, Debug)]
@@ -36,7 +50,7 @@ impl Layout {
 
     /// The lock file. It is locked as long as the log is open.
     pub fn lock(&self) -> PathBuf {
-        self.folder.join("LOCK")
+        self.folder.join(LOCK_FILE)
     }
 
     /// The file with the owner of the directory.

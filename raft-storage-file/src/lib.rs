@@ -6,6 +6,7 @@
 //!   sharded application in one log. Everything else supports them.
 //! * [`repair::SelfRepair`] repairs a directory before its node starts. The command `raft-storage` checks,
 //!   repairs, recovers and converts the directory of a stopped node.
+//! * The module `store` keeps the state of an application in typed tables. It needs the feature `store`.
 //! * [`disk`] is the trait for all file access. Tests replace it with a disk in memory.
 //! * The page "File format" of the book describes all files.
 //!
@@ -28,6 +29,10 @@ mod removal;
 mod repair_limit;
 mod shared;
 mod snapshots;
+#[cfg(feature = "store")]
+pub mod store;
+#[cfg(any(feature = "store", feature = "tool"))]
+mod store_format;
 #[cfg(feature = "testkit")]
 mod testing;
 mod tools;

@@ -1,6 +1,7 @@
 //! Opens the data of older releases, and marks in META what they would misread.
 //!
-//! The fixtures are in `example-app/tests/stored_data/fixtures`.
+//! The fixtures are in `example-app/tests/stored_data/fixtures`, and that of the store in
+//! `raft-net-http/service/tests/store`.
 //!
 //! | Format | Release | Fixture | Code |
 //! |---|---|---|---|
@@ -9,6 +10,7 @@
 //! | A separate log for each group | 0.1.1 | `second-shards.txt` | `SharedGroupStorage`, `convert` |
 //! | A log without the file APPLIED | Before 0.1.3 | `third-store.txt` | `AppliedFile` |
 //! | One fence for a whole shared log | 0.1.2 | None | `pass_fence_to_groups` |
+//! | Queues without stored capacities | 0.1.3 | `format-1.redb` | `Capacities::inherited` |
 
 use std::collections::BTreeMap;
 

@@ -70,8 +70,8 @@ const NO_KEYS: &str = "a `Simulation` sends no idempotency keys";
 /// Files that adapt a trait to another one, that trait, and the hooks that other code uses instead.
 const BRIDGES: &[(&str, &str, &str)] = &[
     ("raft-actor/src/state_machine/batch.rs", "StateMachine", "OUTBOXES clone_for_snapshot"),
-    ("raft-net-http/service/src/store/machine.rs", "Store", ""),
-    ("raft-net-http/service/src/store/standalone.rs", "Store", "TABLES CACHE_BYTES"),
+    ("raft-storage-file/src/store/machine.rs", "Store", ""),
+    ("raft-storage-file/src/store/standalone.rs", "Store", "TABLES CACHE_BYTES"),
 ];
 
 struct Adapter {

@@ -12,6 +12,8 @@ use raft_actor::{
     sessions::SessionTable,
     state_machine::Codec,
 };
+#[cfg(feature = "redb")]
+use raft_storage_file::internal::Dump;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::offline::{
@@ -22,7 +24,7 @@ use crate::offline::{
     program::Form,
 };
 #[cfg(feature = "redb")]
-use crate::store::{Store, StoreMachine, Transaction, View, offline::Tables};
+use crate::store::{Store, StoreMachine, Transaction, View};
 
 /// Turns a backup into one for another type or form of state. A new cluster then restores the result.
 ///
@@ -110,7 +112,7 @@ impl Conversion {
     ) -> Result<(View<'static>, Conversion), StateMachineError> {
         let mut tables = None;
         let conversion = Conversion::read(backup.as_ref(), Form::Store, S::VERSION, &mut |reader| {
-            let (view, waiting) = Tables::of::<S>().load(reader)?;
+            let (view, waiting) = Dump::of::<S>().load(reader)?;
             tables = Some(view);
             Ok(waiting)
         })?;
@@ -211,7 +213,7 @@ impl Conversion {
         let (output, at) = (Output::create(backup.as_ref())?, self.at().with_version(S::VERSION));
         let folder = crate::offline::files::folder_of(backup.as_ref());
         let (view, waiting) =
-            Tables::of::<S>().fill(folder, S::VERSION, Box::new(|tables| fill(tables, at)))?;
+            Dump::of::<S>().fill(folder, S::VERSION, Box::new(|tables| fill(tables, at)))?;
         let state = NewState { view, all_waiting: waiting.len(), waiting, version: S::VERSION };
         self.write(output, Form::Store, Target::of::<StoreMachine<S>>(), vec![state])
     }

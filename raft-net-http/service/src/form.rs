@@ -9,19 +9,17 @@ use raft_net_http::Settings;
 use raft_storage_file::{
     FileLog,
     disk::{Disk, RealDisk},
-    internal::inspect::inspect,
+    internal::{STORE_MARKER, inspect::inspect, store_database},
 };
 
 use crate::old_data::is_unmarked_store;
-
-const MARKER: &str = "HAS-STORE";
 
 /// Refuses the data directory of the other form. Changes nothing.
 pub(crate) fn check(settings: &Settings, has_store: bool) -> Result<(), Box<dyn Error>> {
     const ADVICE: &str = "start the program that has written it, or use an empty data directory; to keep \
                           the data, convert a backup with a `Conversion`";
     let (data, path) = (&settings.data, settings.data.display());
-    let (marker, database) = (data.join(MARKER), data.join("store/state.redb"));
+    let (marker, database) = (data.join(STORE_MARKER), store_database(data));
     // After an attempt to restore a backup, only its snapshot shows the form.
     let is_open = || FileLog::is_new(data.join("raft")) || (settings.restore.is_some() && !has_entries(data));
     if has_store && !is_store(data, true) && !is_open() {
@@ -38,13 +36,13 @@ pub(crate) fn check(settings: &Settings, has_store: bool) -> Result<(), Box<dyn 
 
 /// Returns whether the directory of a stopped node is that of a store. In doubt, it is what the program has.
 pub(crate) fn is_store(data: &Path, has_store: bool) -> bool {
-    data.join(MARKER).exists() || is_unmarked_store(data, has_store)
+    data.join(STORE_MARKER).exists() || is_unmarked_store(data, has_store)
 }
 
 /// Called after a store has started in this directory.
 pub(crate) fn record_store(data: &Path) {
     // Without the file, the database itself shows the form, and the next start tries again.
-    if !data.join(MARKER).exists() && RealDisk.create(&data.join(MARKER)).is_ok() {
+    if !data.join(STORE_MARKER).exists() && RealDisk.create(&data.join(STORE_MARKER)).is_ok() {
         let _ = RealDisk.sync_folder(data);
     }
 }

@@ -9,12 +9,14 @@ pub(crate) mod files;
 mod floats;
 mod import;
 mod json;
-pub(crate) mod lines;
+mod lines;
 pub(crate) mod outboxes;
 mod packing;
 pub(crate) mod program;
 mod replay;
 mod rows;
+#[cfg(feature = "redb")]
+mod tables;
 
 use std::{
     env,

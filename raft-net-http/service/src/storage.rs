@@ -2,20 +2,21 @@
 
 use std::{
     error::Error,
-    fmt, fs,
+    fs,
     path::{Path, PathBuf},
 };
 
 use raft_actor::{
     GroupId, StateMachineError,
-    internal::ReplicaContents,
     node::Survey,
     runtime::BoxFuture,
     storage::{GroupStorage, StorageError},
 };
 use raft_net_http::{Settings, settings::SettingsError};
 use raft_storage_file::{
-    FileLog, FileSnapshots, Identity, SharedGroupStorage, internal::is_foreign, repair::SelfRepair,
+    FileLog, FileSnapshots, Identity, SharedGroupStorage,
+    internal::{NeedsLeader, is_foreign},
+    repair::SelfRepair,
 };
 
 use crate::parts::Parts;
@@ -95,22 +96,6 @@ fn survey(settings: &Settings, parts: &Parts) -> Result<Survey, StorageError> {
         source,
     })
 }
-
-/// The error of a state on disk that the node may replace once a leader has responded.
-#[derive(Debug)]
-#[cfg_attr(not(feature = "redb"), allow(dead_code))]
-pub(crate) struct NeedsLeader {
-    pub(crate) problem: String,
-    pub(crate) contents: ReplicaContents,
-}
-
-impl fmt::Display for NeedsLeader {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.problem)
-    }
-}
-
-impl Error for NeedsLeader {}
 
 /// Waits for a leader if `error` is a [`NeedsLeader`], and returns any other error.
 pub(crate) fn await_leader<'a>(

@@ -1,4 +1,4 @@
-//! Checks the database of the store of `raft-service`, without changing it.
+//! Checks the database of the store, without changing it.
 
 use std::{
     io,
@@ -7,8 +7,8 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use raft_actor::{LogId, internal::position_in, state_machine::Records};
-use redb::{BackendError, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
+use raft_actor::{LogId, internal::position_in};
+use redb::{BackendError, ReadableDatabase, StorageBackend};
 
 use super::{
     inspect::{Report, Verdict},
@@ -16,7 +16,8 @@ use super::{
 };
 use crate::{
     disk::{Disk, DiskFile, Lock},
-    layout::is_foreign,
+    layout::{LOCK_FILE, STORE_FOLDER, STORE_MARKER, is_foreign, store_database},
+    store_format::{RECORDS, ROWS, position_record, verify_table},
 };
 
 const CACHE_BYTES: usize = 16 << 20;
@@ -27,21 +28,22 @@ const ADVICE: &str = "start the node, and it rebuilds the database from its own 
 /// Returns the path of the database and its verdict, unless the data directory has no store. This function is
 /// public only for `raft-storage`.
 pub fn check_database(disk: &Arc<dyn Disk>, data: &Path, report: &Report) -> Option<(PathBuf, Verdict)> {
-    let may_have_store = disk.mark(&data.join("store")) == Some(1)
-        || disk.list(&data.join("store")).is_ok_and(|names| names.iter().all(|it| is_foreign(it)));
+    let folder = data.join(STORE_FOLDER);
+    let may_have_store = disk.mark(&folder) == Some(1)
+        || disk.list(&folder).is_ok_and(|names| names.iter().all(|it| is_foreign(it)));
     let has_full_snapshot = report.snapshots.iter().any(|it| it.size_bytes > 0);
     let purged = report.logs.iter().find_map(|log| log.content).map(|log| log.purged).unwrap_or_default();
-    let (disk, path) = (ReadOnlyDisk::new(disk), data.join("store/state.redb"));
+    let (disk, path) = (ReadOnlyDisk::new(disk), store_database(data));
     let damaged = |problem: &str| Verdict::Damaged {
         file: path.clone(),
         offset: 0,
         detail: format!("{problem}; {ADVICE}"),
     };
-    let verdict = match (disk.open(&path), disk.lock(&data.join("store/LOCK"))) {
+    let verdict = match (disk.open(&path), disk.lock(&folder.join(LOCK_FILE))) {
         (Err(error), _)
             if [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory].contains(&error.kind()) =>
         {
-            (may_have_store || disk.open(&data.join("HAS-STORE")).is_ok()).then_some(())?;
+            (may_have_store || disk.open(&data.join(STORE_MARKER)).is_ok()).then_some(())?;
             damaged("the file is missing; make sure that its volume is mounted")
         }
         (Err(error), _) | (_, Err(error)) => Verdict::Unknown { detail: error.to_string() },
@@ -75,27 +77,9 @@ fn verify(file: Arc<dyn DiskFile>) -> Result<LogId, redb::Error> {
     let mut builder = redb::Builder::new();
     let database =
         builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true).create_with_backend(overlay)?;
-    let mut records = Records::new();
-    for name in ["records-1", "rows-1"] {
-        let table = database.begin_read()?.open_table(TableDefinition::<&[u8], &[u8]>::new(name))?;
-        for row in table.iter()? {
-            let (key, value) = row?;
-            let matches = |(value, expected): (&[u8], &[u8; 4])| {
-                let checksum =
-                    crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, &[key.value(), value].concat());
-                (checksum as u32).to_le_bytes() == *expected
-            };
-            if !value.value().split_last_chunk().is_some_and(matches) {
-                return corrupted("a row has a wrong checksum");
-            }
-            if table.get(key.value())?.is_none() {
-                return corrupted("the keys are out of order");
-            }
-            if name == "records-1" {
-                records.insert(key.value().to_vec(), value.value()[..value.value().len() - 4].to_vec());
-            }
-        }
-    }
+    verify_table(&database, RECORDS)?;
+    verify_table(&database, ROWS)?;
+    let records = position_record(&database.begin_read()?.open_table(RECORDS)?)?;
     position_in(&records).map(|it| it.last).or_else(|error| corrupted(&error.to_string()))
 }
 

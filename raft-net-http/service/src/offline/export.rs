@@ -59,7 +59,7 @@ fn write(program: &mut Program, source: Source, lines: &mut Lines<'_>) -> Result
         match data {
             Data::Memory(state) | Data::Shards(state, _) => write_state(&mut **state, &mut part, lines)?,
             #[cfg(feature = "redb")]
-            Data::Store(tables) => tables.export(part.state, lines)?,
+            Data::Store(dump) => super::tables::export(*dump, part.state, lines)?,
         }
         write_sessions(&part.sessions, *encoding, *output, lines)
     })?;

@@ -48,18 +48,15 @@ pub(super) fn run(program: Program, file: &Path, out: &Path) -> Result<String> {
             import.write(output, &mut *state)?
         }
         #[cfg(feature = "redb")]
-        Data::Store(tables) => {
-            let read: super::program::ReadRows<'_> = Box::new(|add_row| {
-                let is_general = |line: &Line<'_>| {
-                    ["export", "session", "idempotency_key", "end"].iter().any(|it| line.find(it).is_some())
-                };
-                read_lines(&mut |line| if is_general(line) { import.add(line) } else { add_row(line) })?;
-                import.head().map(drop)
-            });
-            let rows = tables.import(super::files::folder_of(out), read)?;
-            let (head, sessions) = (import.head()?, import.parts.remove(&None).unwrap_or_default().sessions);
-            let view = with_sessions(sessions.join()?, rows);
-            backups::write(output, head, Content::Single(view), &mut |state| tables.check(state))?;
+        Data::Store(dump) => {
+            let mut tables = super::tables::TableImport::new(dump, super::files::folder_of(out))?;
+            let is_general = |line: &Line<'_>| {
+                ["export", "session", "idempotency_key", "end"].iter().any(|it| line.find(it).is_some())
+            };
+            read_lines(&mut |line| if is_general(line) { import.add(line) } else { tables.add(line) })?;
+            let (head, rows) = (import.head()?, tables.finish()?);
+            let view = with_sessions(import.parts.remove(&None).unwrap_or_default().sessions.join()?, rows);
+            backups::write(output, head, Content::Single(view), &mut |state| dump.check(state))?;
             head
         }
     };

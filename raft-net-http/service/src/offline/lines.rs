@@ -15,7 +15,7 @@ use raft_actor::{
 use raft_actor_client::printable;
 use serde::{Serialize, de::DeserializeOwned};
 
-pub(crate) use super::packing::pack;
+pub(super) use super::packing::pack;
 use super::{
     Result,
     counts::Counts,
@@ -25,16 +25,16 @@ use super::{
 };
 
 /// Writes lines.
-pub(crate) struct Lines<'a> {
+pub(super) struct Lines<'a> {
     pub(super) out: &'a mut dyn Write,
     /// Whether the export must refuse what an import would change.
-    pub(crate) is_exact: bool,
+    pub(super) is_exact: bool,
     /// Each line begins with this shard.
     pub(super) shard: Option<u32>,
     pub(super) sorts: bool,
     pub(super) counts: Counts,
     /// The number of rows in each table that a lossy export leaves out.
-    pub(crate) omitted: BTreeMap<String, u64>,
+    pub(super) omitted: BTreeMap<String, u64>,
     /// The floats to mark in the last value that was checked.
     pub(super) floats: WholeFloats,
     /// Set in an export. The comparison of `replay` needs each float marked in its place.
@@ -47,7 +47,7 @@ impl<'a> Lines<'a> {
         Lines { out, is_exact, shard: None, sorts: false, counts, omitted, floats, has_plain_floats: false }
     }
 
-    pub(crate) fn write(&mut self, fields: &[(&str, &[u8])]) -> Result<()> {
+    pub(super) fn write(&mut self, fields: &[(&str, &[u8])]) -> Result<()> {
         let mut text = self.shard.map_or(String::new(), |shard| format!(r#","shard":{shard}"#));
         let mut listed = ListedFloats::default();
         for (field, value) in fields {
@@ -70,7 +70,7 @@ impl<'a> Lines<'a> {
 
     /// Precedes the lines of a value. Fails if an import would give another value. `import` decodes one, and
     /// encodes it again.
-    pub(crate) fn check(
+    pub(super) fn check(
         &mut self,
         value: &[u8],
         mut import: impl FnMut(&[u8]) -> Result<Vec<u8>, Fault>,
@@ -90,12 +90,12 @@ impl<'a> Lines<'a> {
 }
 
 /// Returns the error for data that would not survive an export and an import.
-pub(crate) fn inexact(problem: impl Display) -> StateMachineError {
+pub(super) fn inexact(problem: impl Display) -> StateMachineError {
     format!("an import would not give the same state: {problem}; to see the data anyway, add --lossy").into()
 }
 
 /// Returns a key or another short value as JSON.
-pub(crate) fn shown(value: &[u8]) -> String {
+pub(super) fn shown(value: &[u8]) -> String {
     let mut text = String::new();
     // The text then simply ends early.
     let _ = json::write(value, false, &mut text, &mut |_, _| None);
@@ -103,8 +103,8 @@ pub(crate) fn shown(value: &[u8]) -> String {
 }
 
 /// A line that was read.
-pub(crate) struct Line<'a> {
-    pub(crate) number: u64,
+pub(super) struct Line<'a> {
+    pub(super) number: u64,
     pub(super) fields: Vec<(&'a str, &'a [u8])>,
 }
 
@@ -121,24 +121,24 @@ impl<'a> Line<'a> {
         Ok(Line { number, fields })
     }
 
-    pub(crate) fn find(&self, name: &str) -> Option<&'a [u8]> {
+    pub(super) fn find(&self, name: &str) -> Option<&'a [u8]> {
         self.fields.iter().find(|(it, _)| *it == name).map(|(_, value)| *value)
     }
 
-    pub(crate) fn raw(&self, name: &str) -> Result<&'a [u8]> {
+    pub(super) fn raw(&self, name: &str) -> Result<&'a [u8]> {
         Ok(self.find(name).ok_or_else(|| format!("the field `{name}` is missing"))?)
     }
 
-    pub(crate) fn get<T: Serialize + DeserializeOwned>(&self, name: &str) -> Result<T> {
+    pub(super) fn get<T: Serialize + DeserializeOwned>(&self, name: &str) -> Result<T> {
         decode_edited(self.raw(name)?).map_err(in_field(name))
     }
 
-    pub(crate) fn optional<T: Serialize + DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
+    pub(super) fn optional<T: Serialize + DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
         self.find(name).map(|_| self.get(name)).transpose()
     }
 
     /// Fails if a field is not among `names`, or is there twice.
-    pub(crate) fn allow(&self, names: &[&str]) -> Result<()> {
+    pub(super) fn allow(&self, names: &[&str]) -> Result<()> {
         for (position, (name, _)) in self.fields.iter().enumerate() {
             if !names.contains(name) {
                 return Err(
@@ -153,11 +153,11 @@ impl<'a> Line<'a> {
     }
 }
 
-pub(crate) fn in_field<E: Display>(name: &str) -> impl Fn(E) -> StateMachineError {
+pub(super) fn in_field<E: Display>(name: &str) -> impl Fn(E) -> StateMachineError {
     move |error| format!("in `{name}`: {error}").into()
 }
 
-pub(crate) fn in_line<E: Display>(number: u64) -> impl Fn(E) -> StateMachineError {
+pub(super) fn in_line<E: Display>(number: u64) -> impl Fn(E) -> StateMachineError {
     move |error| format!("line {number}: {error}").into()
 }
 

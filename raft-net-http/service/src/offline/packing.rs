@@ -17,7 +17,7 @@ const LONG_NUMBER: &str = "$serde_json::private::Number";
 const DEPTH_MAX: usize = 1500;
 
 /// Encodes a value of our own.
-pub(crate) fn pack(value: &impl Serialize) -> Vec<u8> {
+pub(super) fn pack(value: &impl Serialize) -> Vec<u8> {
     raft_actor::Encoding::encode_row_value(value).expect("our own types can be encoded")
 }
 

@@ -1,8 +1,6 @@
 //! What the subcommands know about the types of an application.
 
 use std::io::Read;
-#[cfg(feature = "redb")]
-use std::path::Path;
 
 use raft_actor::{
     BatchStateMachine, Encoding, Sharded, SnapshotView,
@@ -12,11 +10,14 @@ use raft_actor::{
     },
     state_machine::{Codec, Records},
 };
+#[cfg(feature = "redb")]
+use raft_storage_file::{
+    internal::Dump,
+    store::{Store, StoreMachine},
+};
 use serde::{Deserialize, Serialize};
 
 use super::Result;
-#[cfg(feature = "redb")]
-use super::lines::{Line, Lines};
 
 const OWN_DATABASE: &str = "this would change the database of the custom service; try a drill instead";
 
@@ -34,7 +35,7 @@ pub(super) enum Data {
     /// One shard, and the state machine of a data group.
     Shards(Box<dyn State>, fn() -> Result<Replayer>),
     #[cfg(feature = "redb")]
-    Store(Box<dyn Stored>),
+    Store(Dump),
 }
 
 /// Exports contain the names of the variants.
@@ -79,8 +80,8 @@ impl Program {
     }
 
     #[cfg(feature = "redb")]
-    pub(crate) fn stored<M: BatchStateMachine>(version: u32, tables: Box<dyn Stored>) -> Program {
-        Program::new::<M>(version, Data::Store(tables))
+    pub(crate) fn stored<S: Store>() -> Program {
+        Program::new::<StoreMachine<S>>(S::VERSION, Data::Store(Dump::of::<S>()))
     }
 
     fn new<M: BatchStateMachine>(version: u32, data: Data) -> Program {
@@ -106,22 +107,6 @@ pub(super) fn check_version(version: u32, own: u32) -> Result<()> {
     }
     let problem = format!("the data needs version {version} of the application");
     Err(format!("{problem}, but this build has version {own}; use the newer build").into())
-}
-
-/// Passes each line with a row or a queue to its argument.
-#[cfg(feature = "redb")]
-pub(crate) type ReadRows<'a> = Box<dyn FnOnce(&mut dyn FnMut(&Line<'_>) -> Result<()>) -> Result<()> + 'a>;
-
-/// The tables of a store. A temporary database goes into `folder`.
-#[cfg(feature = "redb")]
-pub(crate) trait Stored: Send {
-    /// Checks that this build can decode all rows of a snapshot.
-    fn check(&self, snapshot: &mut dyn Read) -> Result<()>;
-    /// Writes a line for each row of a snapshot.
-    fn export(&self, snapshot: &mut dyn Read, lines: &mut Lines<'_>) -> Result<()>;
-    fn import(&self, folder: &Path, read: ReadRows<'_>) -> Result<SnapshotView>;
-    /// Begins with an empty database, or with a copy of the one in `data`.
-    fn replayer(&self, folder: &Path, data: Option<&Path>) -> Result<Replayer>;
 }
 
 /// A state in memory.

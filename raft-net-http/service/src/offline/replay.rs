@@ -15,7 +15,7 @@ use raft_actor::{
     shards::MAP_GROUP,
 };
 use raft_net_http::internal::{Archive, parse_time};
-use raft_storage_file::internal::{StoppedGroup, open_stopped};
+use raft_storage_file::internal::{StoppedGroup, open_stopped, store_database};
 use tokio::runtime;
 
 use self::comparison::Comparison;
@@ -98,7 +98,7 @@ fn check_backup(program: &mut Program, input: &Input) -> Result<()> {
     source.read(program.version, &mut |part| match &mut program.data {
         Data::Memory(state) | Data::Shards(state, _) => state.check(part.state),
         #[cfg(feature = "redb")]
-        Data::Store(tables) => tables.check(part.state),
+        Data::Store(dump) => dump.check(part.state),
     })
 }
 
@@ -256,10 +256,10 @@ impl Replay<'_> {
         match &self.data {
             Some(Data::Shards(_, group)) => group(),
             #[cfg(feature = "redb")]
-            Some(Data::Store(tables)) => {
+            Some(Data::Store(dump)) => {
                 let folder = self.options.out.as_deref().map(super::files::folder_of);
                 let data = with_database.then_some(&*self.options.source).filter(|it| has_database(it));
-                tables.replayer(folder.unwrap_or(&std::env::temp_dir()), data)
+                dump.replayer(folder.unwrap_or(&std::env::temp_dir()), data)
             }
             _ => Err("the directory has several logs".into()),
         }
@@ -391,7 +391,7 @@ async fn is_of_log(
 }
 
 fn has_database(data: &Path) -> bool {
-    data.join("store/state.redb").exists()
+    store_database(data).exists()
 }
 
 async fn restore(replayer: &mut Replayer, stored: &StoppedGroup, snapshot: &SnapshotMeta) -> Result<()> {

@@ -12,15 +12,17 @@ use raft_actor_testkit::{
     simulation::{Disk, Simulation, Workload, mixed::Startup},
     stored::{OwnDatabase, SimulatedStore, StoredMachine},
 };
-use raft_storage_file::{
-    Identity, repair::SelfRepair, simulated_disk::SimulatedDisk, simulation::SimulatedStorage,
-};
 
 use super::{Standalone, Store, StoreMachine, opening::Place};
-use crate::storage::NeedsLeader;
+use crate::{
+    error::NeedsLeader,
+    identity::Identity,
+    testing::{simulated_disk::SimulatedDisk, simulation::SimulatedStorage},
+    tools::repair::SelfRepair,
+};
 
 /// Returns a simulation in which each node keeps its log and its store in files on a simulated disk. Needs
-/// the feature `simulator`.
+/// the feature `simulator` of `raft-service`.
 ///
 /// The machine of the workload is a [`Standalone`], or a [`Release`](raft_actor_testkit::Release) of two.
 pub fn simulation<W: Workload<Machine: StoredMachine>>(workload: W) -> Simulation<W> {

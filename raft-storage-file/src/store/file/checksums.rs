@@ -14,9 +14,8 @@ use std::{
 };
 
 use crc_fast::{CrcAlgorithm, Digest, checksum};
-use raft_storage_file::disk::DiskFile;
 
-use crate::store::size::Size;
+use crate::{disk::DiskFile, store::size::Size};
 
 pub(super) const PAGE_BYTES: usize = 4096;
 

@@ -35,12 +35,12 @@ fn events_of<Q: Queue>(queue: &Q) -> Table<u64, Q::Event> {
 }
 
 impl View<'_> {
-    /// Returns a copy of the feed, for a [`Conversion`](crate::Conversion).
+    /// Returns a copy of the feed, for a `Conversion`.
     pub fn feed<E: Serialize + DeserializeOwned>(&self, feed: FeedTable<E>) -> Result<Feed<E>, StoreError> {
         self.noted(cast(&self.fields(&feed)?.feed))
     }
 
-    /// Returns a copy of the outbox, for a [`Conversion`](crate::Conversion).
+    /// Returns a copy of the outbox, for a `Conversion`.
     pub fn outbox<E: Serialize + DeserializeOwned>(
         &self,
         outbox: OutboxTable<E>,
@@ -79,8 +79,8 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Replaces the events of `table` with those of `feed`, for a [`Conversion`](crate::Conversion). They
-    /// keep their numbers, and the table keeps its capacity.
+    /// Replaces the events of `table` with those of `feed`, for a `Conversion`. They keep their numbers,
+    /// and the table keeps its capacity.
     pub fn insert_feed<E: Serialize + DeserializeOwned>(
         &mut self,
         table: FeedTable<E>,

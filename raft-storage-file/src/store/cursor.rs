@@ -3,10 +3,11 @@
 use std::{collections::VecDeque, ops::Bound};
 
 use super::{
-    database::{Bounds, Database, Raw, Row, verified_row},
+    database::{Bounds, Database},
     error::StoreError,
     health::Health,
 };
+use crate::store_format::{Raw, Row, verified_row};
 
 /// Many scans end early, so the first page is short.
 const FIRST_PAGE_ROWS: usize = 8;

@@ -2,10 +2,6 @@
 
 use std::{fmt, io, panic::resume_unwind};
 
-use raft_actor_client::ApiError;
-
-use crate::{Done, Error, ErrorKind};
-
 /// The database has failed, or a table does not match its declaration. Pass it on with `?`.
 ///
 /// Only the store creates this error, so it is never the result of a command.
@@ -66,13 +62,3 @@ impl fmt::Display for StoreError {
 }
 
 impl std::error::Error for StoreError {}
-
-impl From<StoreError> for Error {
-    fn from(error: StoreError) -> Error {
-        // The cause can quote paths and stored values, which a client must not see.
-        tracing::error!("a read has failed: {error}");
-        let message = "this node cannot read its database; use another node, and see the log of this one";
-        // The handler may have written before it read.
-        ApiError { done: Done::Maybe, ..ApiError::new(ErrorKind::Unavailable, message) }.into()
-    }
-}

@@ -10,12 +10,11 @@ use std::{
     sync::Arc,
 };
 
-use raft_storage_file::disk::DiskFile;
-
 use super::{
     checksums::{Facts, PAGE_BYTES},
     pages::{Pages, page_at},
 };
+use crate::disk::DiskFile;
 
 /// Commands can wait for one step.
 const PAGES_PER_STEP: usize = 32;

@@ -6,10 +6,10 @@ use raft_actor::StateMachineError;
 
 use super::{
     capacities::{CAPACITIES_KEY, Capacities},
-    database::Row,
     table::Schema,
     transaction::View,
 };
+use crate::store_format::Row;
 
 /// The last byte is the version of the format.
 pub(super) const MARK: [u8; 8] = *b"\xC1store\xC1\x01";

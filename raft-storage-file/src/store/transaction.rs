@@ -14,13 +14,14 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{
     capacities::Capacities,
     cursor::{Cursor, bounds},
-    database::{Database, ROWS, Raw, Row, verified_value, with_checksum},
+    database::Database,
     error::StoreError,
     health::Health,
     key::{Key, Prefix, after, row_key},
     size::{Change, Size},
     table::{Schema, Table, decode_row},
 };
+use crate::store_format::{ROWS, Raw, Row, verified_value, with_checksum};
 
 /// Reads the tables at one position in the log.
 pub struct View<'a> {

@@ -3,7 +3,7 @@
 //! While a reader sees an unflushed commit, redb reuses no page, so each commit grows the file. Snapshots and
 //! digests therefore flush after they have opened their view.
 
-use std::{io, marker::PhantomData, sync::Arc};
+use std::{collections::BTreeMap, io, marker::PhantomData, sync::Arc};
 
 use raft_actor::{
     Batch, BatchStateMachine, ClusterTime, Digest, Encoding, FeedView, Queries, SnapshotView,
@@ -15,7 +15,7 @@ use raft_actor::{
 use super::{
     Store, StoreQueries,
     capacities::{CAPACITIES_KEY, Capacities},
-    database::{Database, Row},
+    database::Database,
     directory::{Directory, Lock, is_no_space_error},
     error::StoreError,
     export::Export,
@@ -28,12 +28,17 @@ use super::{
     snapshot,
     table::{Kind, Schema},
     transaction::{Transaction, View},
+    unlisted,
 };
+use crate::store_format::Row;
+
+/// Users' log filters name this target.
+const LOG_TARGET: &str = "raft_service::store::machine";
 
 /// redb tracks unflushed commits in memory, and log compaction can be rare.
 const UNFLUSHED_BATCHES_MAX: u32 = 100_000;
 
-/// The state machine around a [`Store`]. A remote client names it in [`raft_actor_client::connect`].
+/// The state machine around a [`Store`]. A remote client names it in `raft_actor_client::connect`.
 pub struct StoreMachine<S> {
     latest: Latest,
     directory: Directory,
@@ -90,7 +95,9 @@ impl Latest {
 }
 
 impl<S: Store> StoreMachine<S> {
-    pub(super) fn open(
+    /// Once a leader has responded, pass `repairs`, and this may replace an unusable database.
+    #[doc(hidden)]
+    pub fn open(
         place: &Place,
         repairs: Option<&mut Vec<String>>,
     ) -> Result<StoreMachine<S>, StateMachineError> {
@@ -135,12 +142,24 @@ impl<S: Store> StoreMachine<S> {
         Ok(())
     }
 
-    pub(super) fn view(&self) -> &View<'static> {
+    #[doc(hidden)]
+    pub fn view(&self) -> &View<'static> {
         &self.latest.view
     }
 
+    #[doc(hidden)]
+    pub fn declared_capacities() -> BTreeMap<&'static str, u64> {
+        Schema(S::TABLES).queues().collect()
+    }
+
+    /// Returns a notice about the rows that this build can't reach.
+    #[doc(hidden)]
+    pub fn unlisted_tables(&self) -> Option<String> {
+        unlisted::notice(&self.new_view())
+    }
+
     /// Commits the batches, without an fsync.
-    #[cfg(feature = "simulator")]
+    #[cfg(feature = "testkit")]
     pub(super) fn commit(&self) -> Result<(), StoreError> {
         View::frozen(&self.latest.database, Schema(S::TABLES)).map(drop)
     }
@@ -412,7 +431,7 @@ impl<S: Store> Backend for StoreMachine<S> {
         let mut next_row =
             || Ok(rows.find(|row| !row.as_ref().is_ok_and(|it| it.0 == CAPACITIES_KEY)).transpose()?);
         self.replace(&old.records()?, (old.size().in_pages, is_checked), &old.capacities(), &mut next_row)?;
-        tracing::warn!("this node has replaced the file of its database with a new one");
+        tracing::warn!(target: LOG_TARGET, "this node has replaced the file of its database with a new one");
         Ok(())
     }
 }

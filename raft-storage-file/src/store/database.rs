@@ -1,4 +1,4 @@
-//! The redb database: its tables, the checksums of its rows, and its commits.
+//! The redb database, and its commits.
 
 use std::{
     collections::VecDeque,
@@ -10,15 +10,8 @@ use std::{
     },
 };
 
-use crc_fast::{CrcAlgorithm, Digest};
-use raft_actor::{
-    internal::POSITION,
-    state_machine::{RecordChange, Records, StateMachineError},
-};
-use redb::{
-    AccessGuard, Durability, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition,
-    WriteTransaction,
-};
+use raft_actor::state_machine::{RecordChange, Records, StateMachineError};
+use redb::{Durability, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 
 use super::{
     capacities::{CAPACITIES_KEY, Capacities},
@@ -27,15 +20,11 @@ use super::{
     health::Health,
     size::{Change, Size},
 };
+use crate::store_format::{
+    CAPACITIES, RECORDS, ROWS, Raw, Row, position_record, verified_row, verified_value, with_checksum,
+};
 
-pub(super) type Raw = &'static [u8];
-pub(super) type Row = (Vec<u8>, Vec<u8>);
 pub(super) type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
-
-/// The number in the names is the version of the format.
-pub(super) const ROWS: TableDefinition<Raw, Raw> = TableDefinition::new("rows-1");
-const RECORDS: TableDefinition<Raw, Raw> = TableDefinition::new("records-1");
-const CAPACITIES: TableDefinition<Raw, Raw> = TableDefinition::new("capacities-1");
 
 /// A commit reads every changed page again, so a transaction must not grow far beyond the cache.
 const EVICTED_PAGES_MAX: u64 = 1024;
@@ -332,11 +321,9 @@ impl Database {
         self.health.guard(|| records.iter()?.map(verified_row).collect())
     }
 
-    /// Returns only the record of the position in the log. The others can contain millions of keys.
     pub(super) fn position(&self) -> Result<Records, StoreError> {
         let records = self.read(RECORDS)?;
-        let value = self.health.guard(|| verified_value(&records, POSITION))?;
-        Ok(value.into_iter().map(|value| (POSITION.to_vec(), value)).collect())
+        self.health.guard(|| position_record(&records))
     }
 
     /// Flushes and closes the file, even if a backup still reads it. After an error, the next start replays
@@ -363,16 +350,6 @@ pub(super) fn store_capacities(write: &WriteTransaction, encoded: Vec<u8>) -> Re
     Ok(())
 }
 
-/// Checks each row, and that a lookup finds it. Release 0.1.3 copied a damaged page like any other, and gave
-/// the copy a valid checksum.
-pub(super) fn verify_rows(redb: &redb::Database) -> Result<(), redb::Error> {
-    let rows = redb.begin_read()?.open_table(ROWS)?;
-    rows.iter()?.try_for_each(|row| match rows.get(&*verified_row(row)?.0)? {
-        Some(_) => Ok(()),
-        None => Err(redb::Error::Corrupted("the keys are out of order".to_owned())),
-    })
-}
-
 pub(super) fn store_records(
     write: &WriteTransaction,
     changes: impl IntoIterator<Item = RecordChange>,
@@ -385,38 +362,4 @@ pub(super) fn store_records(
         };
     }
     Ok(())
-}
-
-/// This also finds damage in the cache, and in rows that release 0.1.3 has copied from a damaged page.
-fn checksum(key: &[u8], value: &[u8]) -> [u8; 4] {
-    let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
-    digest.update(key);
-    digest.update(value);
-    (digest.finalize() as u32).to_le_bytes()
-}
-
-pub(super) fn with_checksum(key: &[u8], mut value: Vec<u8>) -> Vec<u8> {
-    value.extend(checksum(key, &value));
-    value
-}
-
-fn verified(key: &[u8], stored: &[u8]) -> Result<Vec<u8>, redb::Error> {
-    match stored.split_last_chunk() {
-        Some((value, expected)) if checksum(key, value) == *expected => Ok(value.to_vec()),
-        _ => Err(redb::Error::Corrupted("a row has a wrong checksum".to_owned())),
-    }
-}
-
-pub(super) fn verified_value(
-    rows: &impl ReadableTable<Raw, Raw>,
-    key: &[u8],
-) -> Result<Option<Vec<u8>>, redb::Error> {
-    rows.get(key)?.map(|stored| verified(key, stored.value())).transpose()
-}
-
-pub(super) fn verified_row(
-    row: redb::Result<(AccessGuard<'_, Raw>, AccessGuard<'_, Raw>)>,
-) -> Result<Row, redb::Error> {
-    let (key, value) = row?;
-    Ok((key.value().to_vec(), verified(key.value(), value.value())?))
 }

@@ -13,19 +13,25 @@ use std::{
 use raft_actor::{
     StateMachineError, internal::DatabaseFailure, state_machine::Records, storage::StorageError,
 };
-use raft_storage_file::disk::{self, Disk, DiskFile};
 
 use super::{
     capacities::CAPACITIES_KEY,
-    database::{Database, Handles, ROWS, Row, store_capacities, store_records, verify_rows, with_checksum},
+    database::{Database, Handles, store_capacities, store_records},
     error::{StoreError, is_no_space},
     file::{Backend, FileLock, StoreFile},
     health::Health,
     size::Size,
 };
+use crate::{
+    disk::{self, Disk, DiskFile},
+    layout::{LOCK_FILE, STORE_FILES},
+    store_format::{ROWS, Row, verify_table, with_checksum},
+};
 
-/// The database and its checksums, and the same while they are being written.
-const CURRENT: [&str; 2] = ["state.redb", "checksums"];
+/// Users' log filters name this target.
+const LOG_TARGET: &str = "raft_service::store::directory";
+
+/// The [`STORE_FILES`] while they are being written.
 const UNFINISHED: [&str; 2] = ["state.part", "checksums.part"];
 
 /// Tells the next start about damage.
@@ -50,13 +56,13 @@ pub(super) struct Directory {
 
 impl Directory {
     pub(super) fn database_path(&self) -> PathBuf {
-        self.path.join(CURRENT[0])
+        self.path.join(STORE_FILES[0])
     }
 
     /// Creates the directory, and locks it.
     pub(super) fn lock(&self) -> Result<Lock, StorageError> {
         self.disk.create_folder(&self.path).map_err(failed("create", &self.path))?;
-        let (path, began) = (self.path.join("LOCK"), Instant::now());
+        let (path, began) = (self.path.join(LOCK_FILE), Instant::now());
         loop {
             match self.disk.lock(&path).map_err(failed("lock", &path))? {
                 disk::Lock::Held(lock) => return Ok(lock),
@@ -104,7 +110,7 @@ impl Directory {
     pub(super) fn open(&self, trusts: bool) -> Result<Database, StoreError> {
         // A crash leaves these files, which only waste space.
         let _ = self.remove(&[UNFINISHED[0], UNFINISHED[1], TEMPORARY]);
-        let (health, [path, checksums]) = (Health::new(&self.path), CURRENT.map(|it| self.path.join(it)));
+        let (health, [path, checksums]) = (Health::new(&self.path), STORE_FILES.map(|it| self.path.join(it)));
         let (redb, handles) = health.guard(|| {
             let (database, lock) = (self.disk.open(&path)?, self.lock_database(&path)?);
             if database.size()? == 0 {
@@ -133,11 +139,15 @@ impl Directory {
         let (mut builder, verifies) = (redb::Builder::new(), file.needs_verification());
         builder.set_cache_size(self.cache_bytes).set_check_integrity_on_open(verifies);
         if verifies {
-            tracing::info!(?path, "reading the whole database, because it has no current checksums");
+            tracing::info!(
+                target: LOG_TARGET,
+                ?path,
+                "reading the whole database, because it has no current checksums"
+            );
         }
         let redb = builder.create_with_backend(Backend(file.clone(), lock))?;
         if verifies {
-            verify_rows(&redb)?;
+            verify_table(&redb, ROWS)?;
             file.save()?;
         }
         Ok((redb, Handles { file, id: self.disk.file_id(path)? }))
@@ -154,7 +164,7 @@ impl Directory {
         self.prepare(bytes)?;
         let renamed = self.fill(records, are_decodable, next_row).and_then(|database| {
             // The rename of the database decides. Checksums that don't fit it only cost a verification.
-            for (from, to) in UNFINISHED.into_iter().zip(CURRENT).rev() {
+            for (from, to) in UNFINISHED.into_iter().zip(STORE_FILES).rev() {
                 let from = self.path.join(from);
                 self.disk.rename(&from, &self.path.join(to)).map_err(failed("rename", &from))?;
             }

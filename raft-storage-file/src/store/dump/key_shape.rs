@@ -1,10 +1,13 @@
 //! Converts the keys of rows to the MessagePack of an export, and back.
 
-use actix_web::web::Bytes;
-use raft_actor::internal::offline::{Token, Tokens};
+use bytes::Bytes;
+use raft_actor::{
+    Encoding,
+    internal::offline::{Token, Tokens},
+};
+use serde::Serialize;
 
-use super::key::{Encode, Shape};
-use crate::offline::lines::pack;
+use crate::store::key::{Encode, Shape};
 
 impl Shape {
     /// Takes a key from `stored`. A tuple becomes an array.
@@ -14,13 +17,13 @@ impl Shape {
                 let number =
                     stored.split_off(..bytes)?.iter().fold(0, |it, byte| it << 8 | u128::from(*byte));
                 out.extend(if is_signed {
-                    pack(&(number.wrapping_sub(sign_bit(bytes)) as i128))
+                    pack(&(number.wrapping_sub(sign_bit(bytes)) as i128))?
                 } else {
-                    pack(&number)
+                    pack(&number)?
                 });
             }
-            Shape::Text => out.extend(pack(&String::take_from(stored)?)),
-            Shape::Bytes => out.extend(pack(&Bytes::from(Vec::take_from(stored)?))),
+            Shape::Text => out.extend(pack(&String::take_from(stored)?)?),
+            Shape::Bytes => out.extend(pack(&Bytes::from(Vec::take_from(stored)?))?),
             Shape::Tuple(parts) => {
                 rmp::encode::write_array_len(out, parts.len() as u32).ok()?;
                 parts.iter().try_for_each(|part| part.export(stored, out))?;
@@ -72,6 +75,10 @@ impl Shape {
             Shape::Tuple(parts) => format!("[{}]", Vec::from_iter(parts.iter().map(Shape::name)).join(", ")),
         }
     }
+}
+
+fn pack(value: &impl Serialize) -> Option<Vec<u8>> {
+    Encoding::encode_row_value(value).ok()
 }
 
 fn sign_bit(bytes: usize) -> u128 {

@@ -9,12 +9,12 @@ use raft_actor::{
     state_machine::Records,
     types::Term,
 };
-use raft_storage_file::simulated_disk::SimulatedDisk;
 
 use super::{Store, StoreError, StoreMachine, StoreResult, Transaction, View, opening::Place};
+use crate::testing::simulated_disk::SimulatedDisk;
 
 /// The store `S` on a disk in memory, for unit tests and for the [`simulation`](super::simulation). Needs the
-/// feature `simulator`.
+/// feature `simulator` of `raft-service`.
 ///
 /// It is also a [`StateMachine`], whose `apply` and `fire` take any [`Position`], and panic after an error.
 pub struct Standalone<S> {

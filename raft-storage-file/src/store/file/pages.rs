@@ -3,10 +3,8 @@
 
 use std::{io, sync::Arc};
 
-use raft_storage_file::disk::DiskFile;
-
 use super::checksums::{Checksums, Facts, PAGE_BYTES};
-use crate::store::error::failed_flush;
+use crate::{disk::DiskFile, store::error::failed_flush};
 
 #[derive(Debug)]
 pub(super) struct Pages {

@@ -10,11 +10,11 @@ use std::{
 };
 
 use crc_fast::{CrcAlgorithm, checksum};
-use raft_storage_file::disk::DiskFile;
 
 use super::{
     capacities::CAPACITIES_KEY, database::Database, directory::Directory, snapshot, transaction::View,
 };
+use crate::disk::DiskFile;
 
 const CHUNK_BYTES: usize = 256 << 10;
 

@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use raft_storage_file::disk::{Disk, DiskFile, Lock, RealDisk};
+use crate::disk::{Disk, DiskFile, Lock, RealDisk};
 
 type Files = BTreeMap<PathBuf, Arc<dyn DiskFile>>;
 

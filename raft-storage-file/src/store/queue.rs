@@ -9,12 +9,12 @@ use raft_actor::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    database::Row,
     error::StoreError,
     key::{Shape, after, row_key},
     table::{Declared, Kind, Queue, Table},
     transaction::{Transaction, View},
 };
+use crate::store_format::Row;
 
 /// The row of a queue that has the empty key. Snapshots contain the names of the fields.
 #[derive(Default, Serialize, Deserialize)]
@@ -28,7 +28,7 @@ pub(super) struct Head {
     pub(super) pending: u64,
 }
 
-/// A [`Feed`](crate::Feed) on disk, which [`Service::follow`](crate::Service::follow) reads.
+/// A [`Feed`](raft_actor::Feed) on disk, which `Service::follow` reads.
 #[derive(Debug)]
 pub struct FeedTable<E> {
     name: &'static str,
@@ -58,8 +58,7 @@ impl<E> FeedTable<E> {
     }
 }
 
-/// An [`Outbox`](crate::Outbox) on disk, which [`Service::deliver_outbox`](crate::Service::deliver_outbox)
-/// delivers by its name.
+/// An [`Outbox`](raft_actor::Outbox) on disk, which `Service::deliver_outbox` delivers by its name.
 #[derive(Debug)]
 pub struct OutboxTable<E>(FeedTable<E>, IsNamed);
 
@@ -80,8 +79,8 @@ impl<E> OutboxTable<E> {
         OutboxTable(FeedTable::new(outbox_name(name), capacity), true)
     }
 
-    /// Declares the one outbox whose keys lack the name. [`Service::deliver`](crate::Service::deliver) can
-    /// also deliver it, and readers follow it if the store has no [`FeedTable`].
+    /// Declares the one outbox whose keys lack the name. `Service::deliver` can also deliver it, and readers
+    /// follow it if the store has no [`FeedTable`].
     pub const fn new(name: &'static str, capacity: u64) -> OutboxTable<E> {
         OutboxTable(FeedTable::new(name, capacity), false)
     }
@@ -101,7 +100,7 @@ pub(super) fn head_of(queue: &'static str) -> Table<(), Head> {
 
 impl View<'_> {
     /// Returns the number of the latest event in a [`FeedTable`] or an [`OutboxTable`], or 0. See
-    /// [`Feed::last_number`](crate::Feed::last_number).
+    /// [`Feed::last_number`](raft_actor::Feed::last_number).
     pub fn last_event_number(&self, queue: impl Queue) -> Result<u64, StoreError> {
         Ok(self.head(queue.identity().0)?.last)
     }
@@ -169,7 +168,7 @@ impl Transaction<'_> {
     }
 
     /// Records that the events through `number` are delivered. Call this when you apply the command that you
-    /// have passed to [`Service::deliver`](crate::Service::deliver).
+    /// have passed to `Service::deliver`.
     pub fn acknowledge<E: Serialize + DeserializeOwned>(
         &mut self,
         outbox: OutboxTable<E>,

@@ -16,7 +16,6 @@ use std::{
     thread,
 };
 
-use raft_storage_file::disk::DiskFile;
 use redb::{BackendError, StorageBackend};
 
 use self::{
@@ -29,6 +28,7 @@ use super::{
     error::{failed_flush, is_no_space},
     health::Health,
 };
+use crate::disk::DiskFile;
 
 /// Commands wait for a disk that is further behind than this.
 const BACKLOG_PAGES_MAX: usize = (64 << 20) / PAGE_BYTES;
@@ -268,9 +268,9 @@ impl StorageBackend for Backend {
 #[cfg(test)]
 mod tests {
     use raft_actor::internal::DatabaseFailure;
-    use raft_storage_file::disk::{Disk, RealDisk};
 
     use super::*;
+    use crate::disk::{Disk, RealDisk};
 
     fn backend() -> Backend {
         let directory = tempfile::tempdir().unwrap();

@@ -26,6 +26,7 @@ pub trait CustomKey: Sized {
 /// Makes a newtype a [`Key`]. The inner type must be a key that implements [`Clone`].
 ///
 /// ```
+/// # use raft_storage_file as raft_service;
 /// use raft_service::store::{Table, newtype_key};
 ///
 /// struct UserId(u64);

@@ -3,8 +3,7 @@
 
 use std::{
     io,
-    path::PathBuf,
-    process,
+    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, UNIX_EPOCH},
 };
@@ -17,15 +16,6 @@ use raft_actor::{
     storage::StorageError,
     types::HardState,
 };
-use raft_net_http::Settings;
-use raft_storage_file::{
-    disk::{self, Disk, RealDisk},
-    internal::{
-        Layout,
-        inspect::{LogContent, inspect},
-        is_foreign,
-    },
-};
 
 use super::{
     database::Database,
@@ -34,15 +24,20 @@ use super::{
     health::Health,
 };
 use crate::{
-    into_send_sync,
-    storage::{self, NeedsLeader},
+    disk::{Disk, RealDisk},
+    error::NeedsLeader,
+    layout::{Layout, STORE_FOLDER, is_foreign},
+    tools::inspect::{LogContent, inspect},
 };
+
+/// Users' log filters name this target.
+const LOG_TARGET: &str = "raft_service::store::opening";
 
 /// A log that loses entries again sooner suggests a failing disk.
 const REPAIR_INTERVAL_MIN: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The data directory of a node that starts.
-pub(super) struct Place {
+pub struct Place {
     pub(super) disk: Arc<dyn Disk>,
     /// See [`Directory::is_exposed`].
     pub(super) is_exposed: bool,
@@ -52,23 +47,16 @@ pub(super) struct Place {
 }
 
 impl Place {
-    /// Fails if the directory belongs to another node or to a running process.
-    pub(super) fn of(settings: &Settings) -> Result<Place, StateMachineError> {
-        storage::check_log(settings).map_err(into_send_sync)?;
-        // The node locks its log only later, and release 0.1.3 does not lock the directory of its store.
-        let lock = RealDisk.lock_read_only(&Layout::of(&settings.data.join("raft")).lock());
-        if matches!(lock, Ok(disk::Lock::InUse { by }) if by != process::id().to_string()) {
-            storage::open_log(settings, &Default::default()).map_err(into_send_sync)?;
-        }
-        let (data, self_repair) = (settings.data.clone(), settings.raft.self_repair);
-        Ok(Place { disk: Arc::new(RealDisk), is_exposed: true, data, node: settings.node_id, self_repair })
+    /// The caller must have checked that `data` belongs to this node.
+    pub fn on_real_disk(data: &Path, node: NodeId, self_repair: bool) -> Place {
+        Place { disk: Arc::new(RealDisk), is_exposed: true, data: data.to_owned(), node, self_repair }
     }
 
     pub(super) fn directory(&self, cache_bytes: usize, build: u64) -> Directory {
         Directory {
             disk: self.disk.clone(),
             is_exposed: self.is_exposed,
-            path: self.data.join("store"),
+            path: self.data.join(STORE_FOLDER),
             cache_bytes,
             build,
         }
@@ -136,14 +124,22 @@ impl Place {
             // The log lacks the capacities of the queues, so the first choice is a copy from the leader. The
             // note shows that the last run got none.
             Err(error) if error.is_damage() && !trusts && self.has_whole_log() => {
-                tracing::warn!(node = %self.node, "rebuilds its database from the log: {error}");
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    node = %self.node,
+                    "rebuilds its database from the log: {error}"
+                );
                 let path = directory.database_path();
                 self.disk.remove(&path).map_err(failed("remove", &path))?;
                 Ok(Ok(load(directory.create()?)?))
             }
             Err(error) if error.is_damage() => {
                 // The node may replace it from a snapshot of its own, and then has nothing more to report.
-                tracing::warn!(node = %self.node, "starts with a damaged database: {error}");
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    node = %self.node,
+                    "starts with a damaged database: {error}"
+                );
                 Ok(Ok(load(Arc::new(Database::failed(Health::new(&directory.path), error)))?))
             }
             Err(error) if error.io_kind == Some(io::ErrorKind::ResourceBusy) => {
@@ -175,7 +171,8 @@ impl Place {
     /// healthy, so a rolling restart would go on. Mounting the volumes would then hide every current copy.
     fn check_volume(&self, directory: &Directory) -> Result<(), StorageError> {
         let is_new = self.has_log() && directory.is_unmarked();
-        let is_listed = || self.disk.list(&self.data).is_ok_and(|names| names.iter().any(|it| it == "store"));
+        let is_listed =
+            || self.disk.list(&self.data).is_ok_and(|names| names.iter().any(|it| it == STORE_FOLDER));
         let problem = match self.disk.list(&directory.path) {
             Ok(names) if is_new && names.iter().all(|it| is_foreign(it)) => "has no database".to_owned(),
             Err(error) if is_listed() => format!("is unreadable: {error}"),
@@ -211,7 +208,11 @@ impl Place {
         let (node, put_aside) = (self.node, unused.unwrap_or_default());
         let dated = self.disk.set_modified(&current, if counts { now } else { Duration::ZERO });
         dated.and_then(|()| self.disk.rename(&current, &put_aside)).map_err(failed("rename", &current))?;
-        tracing::warn!(%node, ?put_aside, "self-repair: starts with an empty database, because {problem}");
+        tracing::warn!(
+            target: LOG_TARGET,
+            %node, ?put_aside,
+            "self-repair: starts with an empty database, because {problem}"
+        );
         Ok(())
     }
 

@@ -1,0 +1,92 @@
+//! The lines of an export that contain the tables of a store.
+
+use std::{collections::BTreeMap, io::Read, path::Path};
+
+use raft_actor::{SnapshotView, internal::offline::Origin};
+use raft_storage_file::internal::{Dump, Importer, Item, TableTypes};
+
+use super::{
+    Result,
+    lines::{Line, Lines, in_field, in_line, inexact, pack, shown},
+};
+
+/// Writes a line for each row of a snapshot.
+pub(super) fn export(dump: Dump, snapshot: &mut dyn Read, lines: &mut Lines<'_>) -> Result<()> {
+    dump.read(snapshot, &mut |item| match item {
+        Item::Row(&TableTypes { name, recode, .. }, key, value) => {
+            let in_row = |error| format!("the row {} of the table `{name}`: {error}", shown(key));
+            let value = recode(value, Origin::Row).map_err(|fault| in_row(fault.into()))?;
+            lines.check(&value, |imported| recode(imported, Origin::Text)).map_err(in_row)?;
+            lines.write(&[("table", &pack(&name)), ("key", key), ("value", &value)])
+        }
+        Item::Queue(name, (dropped, delivered)) => lines.write(&[
+            ("queue", &pack(&name)),
+            ("dropped", &pack(&dropped)),
+            ("delivered", &pack(&delivered)),
+        ]),
+        Item::Capacities(capacities) => lines.write(&[("capacities", capacities)]),
+        Item::Unlisted(name) => {
+            let unlisted = || inexact(format_args!("the table `{name}` is not in `Store::TABLES`"));
+            *lines.omitted.entry(name.to_owned()).or_default() += 1;
+            if lines.is_exact { Err(unlisted()) } else { Ok(()) }
+        }
+    })
+}
+
+pub(super) struct TableImport {
+    dump: Dump,
+    importer: Importer,
+    /// The last dropped and the last delivered event of each queue.
+    queues: BTreeMap<&'static str, (u64, u64)>,
+}
+
+impl TableImport {
+    pub(super) fn new(dump: Dump, folder: &Path) -> Result<TableImport> {
+        Ok(TableImport { dump, importer: Importer::new(dump, folder)?, queues: BTreeMap::new() })
+    }
+
+    pub(super) fn add(&mut self, line: &Line<'_>) -> Result<()> {
+        let is_repeated = if let Some(capacities) = line.find("capacities") {
+            line.allow(&["capacities"])?;
+            self.importer.set_capacities(capacities).map_err(in_field("capacities"))?
+        } else if line.find("queue").is_some() {
+            line.allow(&["queue", "dropped", "delivered"])?;
+            let TableTypes { name, is_queue, .. } = self.table(line, "queue")?;
+            if !is_queue {
+                return Err(format!("the table `{name}` is not a feed or an outbox").into());
+            }
+            self.queues.insert(name, (line.get("dropped")?, line.get("delivered")?)).is_some()
+        } else {
+            return self.add_row(line);
+        };
+        if is_repeated { Err("an earlier line has the same subject".into()) } else { Ok(()) }
+    }
+
+    fn table(&self, line: &Line<'_>, field: &str) -> Result<TableTypes> {
+        let name: String = line.get(field)?;
+        Ok(self.dump.table(&name).ok_or_else(|| format!("`{name:.80}` is not in `Store::TABLES`"))?)
+    }
+
+    fn add_row(&mut self, line: &Line<'_>) -> Result<()> {
+        line.allow(&["table", "key", "value"])?;
+        let table = self.table(line, "table")?;
+        let key =
+            table.stored_key(line.raw("key")?).map_err(|it| in_field("key")(format!("expected {it}")))?;
+        let value = (table.recode)(line.raw("value")?, Origin::Text).map_err(in_field("value"))?;
+        self.importer.add_row(line.number, key, value)
+    }
+
+    pub(super) fn finish(mut self) -> Result<SnapshotView> {
+        if let Some(line) = self.importer.first_repeated()? {
+            return Err(in_line(line)("an earlier line has the same `table` and `key`"));
+        }
+        self.importer.finish(&|name, first| match (self.queues.get(name), first) {
+            (Some((dropped, _)), Some(first)) if first <= *dropped => {
+                Err(format!("each event of \"{name}\" needs a higher key than `dropped`").into())
+            }
+            // Without it, the outbox would deliver all its events again.
+            (None, Some(_)) => Err(format!("the line with the `queue` \"{name}\" is missing").into()),
+            (numbers, _) => Ok(numbers.copied()),
+        })
+    }
+}

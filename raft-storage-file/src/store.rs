@@ -1,0 +1,134 @@
+//! A state on disk, in typed tables. Needs the feature `store`.
+//!
+//! Applications use it as `raft_service::store`, which also starts the service. The book's guide *Keep the
+//! state in a database* has a complete program.
+
+mod capacities;
+mod cursor;
+mod database;
+mod directory;
+pub(crate) mod dump;
+mod error;
+mod export;
+mod file;
+mod health;
+mod key;
+mod machine;
+mod monitor;
+pub(crate) mod opening;
+mod queue;
+mod queue_copies;
+mod queue_readers;
+mod scrub;
+#[cfg(feature = "testkit")]
+mod simulated;
+mod size;
+mod snapshot;
+#[cfg(feature = "testkit")]
+mod standalone;
+mod table;
+mod transaction;
+mod unlisted;
+
+use raft_actor::{ClusterTime, Position};
+use serde::{Serialize, de::DeserializeOwned};
+
+pub use self::{
+    error::StoreError,
+    key::{CustomKey, Key, Prefix},
+    machine::StoreMachine,
+    queue::{FeedTable, OutboxTable},
+    table::{AnyTable, Table},
+    transaction::{Rows, Transaction, View},
+};
+#[cfg(feature = "testkit")]
+pub use self::{simulated::simulation, standalone::Standalone};
+#[doc(inline)]
+pub use crate::__store_newtype_key as newtype_key;
+
+/// The result of an access to the tables.
+pub type StoreResult<T> = Result<T, StoreError>;
+
+/// Your tables, and the code that applies commands to them.
+///
+/// The contract of [`StateMachine`](raft_actor::StateMachine) applies. The functions have no `self`, because
+/// the tables are the whole state.
+pub trait Store: 'static {
+    /// A command that clients can submit.
+    type Command: Serialize + DeserializeOwned + Send + 'static;
+
+    /// The result of a command, including any mistake of the client.
+    type Output: Serialize + DeserializeOwned + Send + 'static;
+
+    /// All tables, with at most one [`FeedTable`], and one outbox from [`OutboxTable::new`]. An access to
+    /// another one fails.
+    const TABLES: &[&dyn AnyTable];
+
+    /// See [`StateMachine::version`](raft_actor::StateMachine::version). Default: 1.
+    const VERSION: u32 = 1;
+
+    /// The size of the database's cache. A node needs two while it installs a snapshot. Default: 64 MiB.
+    const CACHE_BYTES: usize = 64 << 20;
+
+    /// Applies a committed command. Its changes stay whatever the output is, so check before you write.
+    ///
+    /// # Errors
+    ///
+    /// After damage, the node replaces its database. Any other error of the transaction fails the command.
+    /// This holds even if this function ignores the error.
+    fn apply(tables: &mut Transaction<'_>, at: Position, command: Self::Command)
+    -> StoreResult<Self::Output>;
+
+    /// See [`StateMachine::since`](raft_actor::StateMachine::since).
+    fn since(command: &Self::Command) -> u32 {
+        let _ = command;
+        1
+    }
+
+    /// See [`StateMachine::erased_outputs`](raft_actor::StateMachine::erased_outputs).
+    fn erased_outputs(command: &Self::Command) -> Option<impl Fn(&Self::Output) -> bool> {
+        let _ = command;
+        None::<fn(&Self::Output) -> bool>
+    }
+
+    /// See [`StateMachine::is_retryable`](raft_actor::StateMachine::is_retryable).
+    fn is_retryable(output: &Self::Output) -> bool {
+        let _ = output;
+        false
+    }
+
+    /// See [`StateMachine::next_deadline`](raft_actor::StateMachine::next_deadline). Keep the deadlines in a
+    /// table whose keys begin with the time, and return the first one.
+    fn next_deadline(tables: &View<'_>) -> StoreResult<Option<ClusterTime>> {
+        let _ = tables;
+        Ok(None)
+    }
+
+    /// See [`StateMachine::fire`](raft_actor::StateMachine::fire).
+    fn fire(tables: &mut Transaction<'_>, at: Position) -> StoreResult<()> {
+        let _ = (tables, at);
+        Ok(())
+    }
+
+    /// See [`StateMachine::raise_counters`](raft_actor::StateMachine::raise_counters). It must be idempotent.
+    fn raise_counters(tables: &mut Transaction<'_>, floor: u64) -> StoreResult<()> {
+        let _ = (tables, floor);
+        Ok(())
+    }
+}
+
+/// The [`Queries`](raft_actor::Queries) of a store, for `Service::with_queries`.
+pub trait StoreQueries: Store {
+    /// A query that clients can send.
+    type Query: Serialize + DeserializeOwned + Send + 'static;
+
+    /// The answer to a query.
+    type Answer: Serialize + DeserializeOwned + Send + 'static;
+
+    /// Answers a query at the cluster time `now`.
+    ///
+    /// # Errors
+    ///
+    /// After any error of the view, the query fails, even if this function ignores the error.
+    fn answer(tables: &View<'_>, now: ClusterTime, query: Self::Query) -> StoreResult<Self::Answer>;
+}

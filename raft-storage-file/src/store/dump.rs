@@ -1,0 +1,239 @@
+//! The store without a node: for exports, imports, replays and conversions. Its database is a temporary file.
+
+mod import;
+mod key_shape;
+mod scratch;
+
+use std::{
+    collections::BTreeSet,
+    env,
+    fs::File,
+    io::{self, Read, Write},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use raft_actor::{
+    Encoding, NodeId, SnapshotView, StateMachineError,
+    internal::{
+        Backend, DatabaseFailure,
+        offline::{EventKey, Recode, Replayer, Tokens, replayer, waiting_events},
+    },
+    state_machine::Records,
+};
+
+pub use self::import::Importer;
+use self::scratch::ScratchDisk;
+use super::{
+    Store, StoreMachine,
+    capacities::CAPACITIES_KEY,
+    database::Database,
+    export::Export,
+    key::{Encode, Shape, row_key},
+    opening::Place,
+    queue::Head,
+    queue_readers::QueueReaders,
+    snapshot::Reader,
+    table::{Kind, Schema},
+    transaction::{Transaction, View},
+    unlisted,
+};
+use crate::{
+    disk::Disk,
+    layout::{STORE_FILES, STORE_FOLDER},
+};
+
+const CACHE_BYTES: usize = 64 << 20;
+
+type Result<T, E = StateMachineError> = std::result::Result<T, E>;
+
+type Fill<'a> = Box<dyn FnOnce(&mut Transaction<'_>) -> Result<()> + 'a>;
+
+/// A part of a snapshot. Keys and values are MessagePack.
+pub enum Item<'a> {
+    /// The key and the stored value of a row or an event.
+    Row(&'a TableTypes, &'a [u8], &'a [u8]),
+    /// The name of a queue, with the numbers of its last dropped and its last delivered event.
+    Queue(&'a str, (u64, u64)),
+    /// The capacities of all queues.
+    Capacities(&'a [u8]),
+    /// A row of this table, which `Store::TABLES` lacks.
+    Unlisted(&'a str),
+}
+
+/// What this build knows about a table.
+pub struct TableTypes {
+    /// The name in the declaration.
+    pub name: &'static str,
+    /// Whether it is a feed or an outbox.
+    pub is_queue: bool,
+    /// Decodes a value, and encodes it again.
+    pub recode: Recode,
+    key: Shape,
+}
+
+impl TableTypes {
+    /// Converts a key for [`Importer::add_row`]. The error describes the expected type.
+    pub fn stored_key(&self, key: &[u8]) -> Result<Vec<u8>, String> {
+        let mut stored = row_key(self.name, &());
+        self.key.import(&mut Tokens(key), &mut stored).map(|()| stored).ok_or_else(|| self.key.name())
+    }
+}
+
+/// Reads and writes the snapshots of one type of store. A temporary database goes into `folder`.
+#[derive(Clone, Copy)]
+pub struct Dump {
+    schema: Schema,
+    replayer: fn(&Place) -> Result<Replayer>,
+}
+
+impl Dump {
+    /// Erases the type of the store.
+    pub fn of<S: Store>() -> Dump {
+        let replayer = |place: &Place| {
+            let machine = StoreMachine::<S>::open(place, None)?;
+            match machine.monitor().and_then(|it| it.failure()) {
+                Some(DatabaseFailure::Damaged(reason) | DatabaseFailure::Broken(reason)) => {
+                    Err(format!("cannot read the database ({reason}); copy it while the node is stopped")
+                        .into())
+                }
+                _ => replayer(machine),
+            }
+        };
+        Dump { schema: Schema(S::TABLES), replayer }
+    }
+
+    /// Returns `None` unless `Store::TABLES` has the table.
+    pub fn table(self, name: &str) -> Option<TableTypes> {
+        let table = self.schema.named(name)?;
+        let ((name, kind), (key, recode)) = (table.identity(), table.types());
+        Some(TableTypes { name, is_queue: kind != Kind::Map, recode, key })
+    }
+
+    /// Checks that this build can decode all rows of a snapshot.
+    pub fn check(self, snapshot: &mut dyn Read) -> Result<()> {
+        let mut rows = Reader::new(snapshot, self.schema)?;
+        while rows.next_row()?.is_some() {}
+        Ok(())
+    }
+
+    /// Visits the items of a snapshot, in the order of their keys.
+    pub fn read(self, snapshot: &mut dyn Read, visit: &mut dyn FnMut(Item<'_>) -> Result<()>) -> Result<()> {
+        let mut rows = Reader::new(snapshot, self.schema)?;
+        while let Some((stored, value)) = rows.next_row()? {
+            let mut rest = &*stored;
+            let name = String::take_from(&mut rest).unwrap_or_default();
+            match self.table(&name) {
+                _ if stored == CAPACITIES_KEY => visit(Item::Capacities(&value))?,
+                None => visit(Item::Unlisted(&name))?,
+                Some(table) if table.is_queue && rest.is_empty() => {
+                    let Head { dropped, delivered, .. } = Encoding::decode_row_value(&value)?;
+                    visit(Item::Queue(&name, (dropped, delivered)))?;
+                }
+                Some(table) => {
+                    let mut key = Vec::new();
+                    let exported = table.key.export(&mut rest, &mut key);
+                    exported.ok_or_else(|| format!("a key of the table `{name}` has another type"))?;
+                    visit(Item::Row(&table, &key, &value))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Begins with an empty database, or with a copy of the one in the data directory `data`.
+    pub fn replayer(self, folder: &Path, data: Option<&Path>) -> Result<Replayer> {
+        let place = scratch(folder);
+        for name in STORE_FILES.map(|name| Path::new(STORE_FOLDER).join(name)) {
+            if let Some(file) = data.map(|data| data.join(&name)).filter(|it| it.exists()) {
+                let copied = copy(&file, &*place.disk, &place.data.join(&name));
+                copied.map_err(|error| {
+                    format!("cannot copy {} to {}: {error}", file.display(), folder.display())
+                })?;
+            }
+        }
+        (self.replayer)(&place)
+    }
+
+    /// Returns the tables of a snapshot, and its waiting events.
+    pub fn load(self, snapshot: &mut dyn Read) -> Result<(View<'static>, BTreeSet<EventKey>)> {
+        self.schema.check()?;
+        let (mut rows, directory) =
+            (Reader::new(snapshot, self.schema)?, scratch(&env::temp_dir()).directory(CACHE_BYTES, 0));
+        let database = Arc::new(directory.replace(&Records::new(), (0, true), &mut || rows.next_row())?);
+        database.load_capacities(true)?;
+        for (name, waiting) in unlisted::find(&View::current(&database, self.schema))? {
+            if waiting > 0 {
+                let advice = "list it, and move it as a whole, or let it drain before the backup";
+                return Err(format!(
+                    "{waiting} events wait in `{name}`, which is not in `Store::TABLES`; {advice}"
+                )
+                .into());
+            }
+            let _ = writeln!(
+                io::stderr(),
+                "warning: {name:?} is not in `Store::TABLES`, so its rows are dropped"
+            );
+        }
+        Ok((View::current(&database, self.schema), self.waiting(&database)?))
+    }
+
+    /// Returns the snapshot of the tables that `fill` creates, and its waiting events.
+    pub fn fill(
+        self,
+        folder: &Path,
+        version: u32,
+        fill: Fill<'_>,
+    ) -> Result<(SnapshotView, BTreeSet<EventKey>)> {
+        let database = self.create(folder)?;
+        self.write(
+            &database,
+            Box::new(|tables| {
+                tables.enter_version(version);
+                fill(tables)
+            }),
+        )?;
+        Ok((self.snapshot(&database)?, self.waiting(&database)?))
+    }
+
+    fn create(self, folder: &Path) -> Result<Arc<Database>> {
+        self.schema.check()?;
+        scratch(folder).directory(CACHE_BYTES, 0).create()
+    }
+
+    fn write(self, database: &Database, fill: Fill<'_>) -> Result<()> {
+        let mut fill = Some(fill);
+        database.write(&mut |write| {
+            let mut tables = Transaction::new(write, database, self.schema)?;
+            fill.take().map_or(Ok(()), |fill| fill(&mut tables))?;
+            tables.confirm(Ok(()))?;
+            database.end_batch(write, tables.change, &tables.capacities)?;
+            Ok(Vec::new())
+        })?;
+        Ok(database.sync()?)
+    }
+
+    fn snapshot(self, database: &Arc<Database>) -> Result<SnapshotView> {
+        let export = Export::new(database, View::frozen(database, self.schema)?);
+        Ok(Box::new(move |writer| export.write_to(writer)))
+    }
+
+    fn waiting(self, database: &Arc<Database>) -> Result<BTreeSet<EventKey>> {
+        Ok(waiting_events(QueueReaders::of(&View::frozen(database, self.schema)?, database)?.outboxes())?)
+    }
+}
+
+fn scratch(folder: &Path) -> Place {
+    let (disk, data): (_, PathBuf) = (Arc::new(ScratchDisk::new(folder)), folder.join("(temporary)"));
+    Place { disk, is_exposed: false, data, node: NodeId(1), self_repair: false }
+}
+
+fn copy(from: &Path, disk: &dyn Disk, to: &Path) -> io::Result<()> {
+    let (mut from, to, mut buffer, mut offset) = (File::open(from)?, disk.create(to)?, vec![0; 1 << 20], 0);
+    loop {
+        match from.read(&mut buffer)? {
+            0 => return Ok(()),
+            count => to.write_at(offset, &buffer[..count]).map(|()| offset += count as u64)?,
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Collects the rows of an export. A temporary database sorts them, so they need not fit in memory.
+
+use std::{mem, path::Path, sync::Arc};
+
+use raft_actor::{
+    SnapshotView,
+    internal::offline::{Fault, decode_edited},
+};
+
+use super::{Dump, Result};
+use crate::store::{capacities::Capacities, database::Database, table::Kind};
+
+/// The size of the rows in one transaction.
+const BATCH_BYTES: usize = 16 << 20;
+
+/// Gets the name of a queue and the number of its first event. Returns the numbers of the last dropped and
+/// the last delivered event, if the export has them.
+type QueueNumbers<'a> = &'a dyn Fn(&str, Option<u64>) -> Result<Option<(u64, u64)>>;
+
+/// Makes a snapshot from rows in any order.
+pub struct Importer {
+    dump: Dump,
+    database: Arc<Database>,
+    /// The number, the key and the value of each row that is not in the database yet.
+    rows: Vec<(u64, Vec<u8>, Vec<u8>)>,
+    bytes: usize,
+    repeated: Option<u64>,
+    capacities: Option<Capacities>,
+}
+
+impl Importer {
+    /// Creates the temporary database in `folder`.
+    pub fn new(dump: Dump, folder: &Path) -> Result<Importer> {
+        let (rows, bytes, repeated, capacities) = Default::default();
+        Ok(Importer { dump, database: dump.create(folder)?, rows, bytes, repeated, capacities })
+    }
+
+    /// Returns whether this replaces earlier capacities.
+    pub fn set_capacities(&mut self, capacities: &[u8]) -> Result<bool, Fault> {
+        Ok(self.capacities.replace(decode_edited(capacities)?).is_some())
+    }
+
+    /// Adds a row in its stored form. `number` identifies it for [`Importer::first_repeated`].
+    pub fn add_row(&mut self, number: u64, key: Vec<u8>, value: Vec<u8>) -> Result<()> {
+        self.dump.schema.check_row(&key, &value)?;
+        self.bytes += key.len() + value.len() + size_of::<(u64, Vec<u8>, Vec<u8>)>();
+        self.rows.push((number, key, value));
+        if self.bytes >= BATCH_BYTES { self.store() } else { Ok(()) }
+    }
+
+    /// Returns the number of the first row whose key was already there.
+    pub fn first_repeated(&mut self) -> Result<Option<u64>> {
+        self.store().map(|()| self.repeated)
+    }
+
+    fn store(&mut self) -> Result<()> {
+        let (rows, repeated) = (mem::take(&mut self.rows), &mut self.repeated);
+        self.bytes = 0;
+        self.dump.write(
+            &self.database,
+            Box::new(|tables| {
+                for (number, key, value) in rows {
+                    if tables.set(&key, Some(value))? {
+                        repeated.get_or_insert(number);
+                    }
+                }
+                Ok(())
+            }),
+        )
+    }
+
+    /// Writes the heads of the queues, and returns the snapshot.
+    pub fn finish(mut self, numbers_of: QueueNumbers<'_>) -> Result<SnapshotView> {
+        if !self.rows.is_empty() {
+            self.store()?;
+        }
+        let schema = self.dump.schema;
+        self.dump.write(
+            &self.database,
+            Box::new(|tables| {
+                tables.view.capacities =
+                    Arc::new(self.capacities.unwrap_or_else(|| Capacities::default().inherited()));
+                for (name, kind) in
+                    schema.0.iter().map(|it| it.identity()).filter(|(_, kind)| *kind != Kind::Map)
+                {
+                    let first: Option<u64> = tables.numbers(name, 0)?.next().transpose()?;
+                    if let Some(numbers) = numbers_of(name, first)? {
+                        tables.count_events(name, kind, numbers)?;
+                    }
+                }
+                Ok(())
+            }),
+        )?;
+        self.dump.snapshot(&self.database)
+    }
+}
