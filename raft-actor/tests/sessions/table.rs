@@ -385,7 +385,7 @@ impl ListModel {
                 SessionOutput::Output(self.values.len() as u64)
             }
             SessionCommand::Open(limits) => self.open(index, now, *limits),
-            SessionCommand::OpenNamed { .. } => panic!("this model has no named sessions"),
+            SessionCommand::OpenNamed { .. } | SessionCommand::BuiltIn(_) => panic!("the model lacks this"),
             SessionCommand::InSession { session, sequence, lowest_awaited, command } => {
                 let Some(open) = self.open.iter_mut().find(|open| open.id == session.0) else {
                     return rejected(SessionError::SessionExpired);

@@ -11,7 +11,6 @@ use raft_actor::{
     ClusterId, Consistency, FeedEvent, GroupId, Groups, NodeId, ReadError, ShardId,
     internal::KeyedRequest,
     message::Message,
-    sessions::SessionOutput,
     shards::{MapChange, ShardedBackup, shard_of},
 };
 use raft_actor_testkit::{Network, SimRuntime, seeds};
