@@ -63,3 +63,5 @@ pub use crate::replica::{
     command::{BuiltInCommand, SessionCommand, SessionId, SessionLimits, SessionOutput},
     sessions::{ALL_ANSWER_BYTES_MAX, SessionTable},
 };
+#[cfg(doc)]
+use crate::{Encoding, Position, StateMachine, error::SessionError};

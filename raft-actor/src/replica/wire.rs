@@ -14,7 +14,8 @@ use super::{
 };
 use crate::{state_machine::StateMachineError, types::ClusterTime};
 
-/// Begins a built-in command. It follows the variants of a [`SessionCommand`] that serde writes.
+/// Begins a built-in command. It follows the variants of a [`SessionCommand`] that serde writes. The next
+/// byte begins a [receipt](crate::receipt), which never reaches a state machine.
 const TAG: u8 = 4;
 
 /// Follows the tag. Add new variants at the end.
@@ -48,10 +49,10 @@ impl SessionCommand<()> {
 
     /// Returns the head of an encoded command, and the bytes that follow. Fails for an outbox that this build
     /// lacks, because it would ignore an acknowledgement that other builds apply.
-    pub(crate) fn take<'a>(
-        bytes: &'a [u8],
+    pub(crate) fn take(
+        bytes: &[u8],
         outboxes: fn() -> Vec<&'static str>,
-    ) -> Result<(SessionCommand<()>, &'a [u8]), StateMachineError> {
+    ) -> Result<(SessionCommand<()>, &[u8]), StateMachineError> {
         let Some((&TAG, bytes)) = bytes.split_first() else { return Ok(postcard::take_from_bytes(bytes)?) };
         let (logged, rest) = postcard::take_from_bytes(bytes)?;
         let head = SessionCommand::from(match logged {
