@@ -71,6 +71,9 @@ pub struct Config {
     /// snapshots, or the store of `raft-service`. Use the same value on every node. `None` means true in a
     /// `Service`, and false in any other node. Default: None.
     pub skip_panics: Option<bool>,
+    /// The id of a build that may change acknowledged results: it applies the log without checking what other
+    /// builds have recorded. Every other build ignores this. Default: `None`.
+    pub accept_build: Option<String>,
     /// Timeout of a write or a read. At least `election_timeout_max`. A leader transfers leadership if its
     /// state machine makes no progress for this time. With `skip_panics`, a read on a follower gets this
     /// time again once the leader has applied its entries. Default: 5 s.
@@ -198,6 +201,7 @@ impl Default for Config {
             version_max: 0,
             apply_inline: false,
             skip_panics: None,
+            accept_build: None,
             request_timeout: Duration::from_secs(5),
             shutdown_timeout: Duration::from_secs(10),
             drain_period: Duration::ZERO,

@@ -24,6 +24,8 @@ pub(crate) mod tag {
     pub(crate) const STUCK: u32 = 16;
     pub(crate) const TERM_BOUNDS: u32 = 18;
     pub(crate) const APPLY_PROGRESS: u32 = 20;
+    pub(crate) const UPGRADED: u32 = 22;
+    pub(crate) const ANNOUNCEMENT: u32 = 24;
 }
 
 /// A value that [`Extensions`] can hold.

@@ -15,6 +15,7 @@ pub use crate::{
         feed::FeedHistory,
         survey::{ReplicaContents, StoredReplica},
     },
+    receipt::is_receipt,
     replica::keys::KeyedRequest,
     runtime::time::Backoff,
     state_machine::{
@@ -26,6 +27,7 @@ pub use crate::{
         message_pack::command_text,
         named_outbox::outbox_name,
         records::{KeyRecords, POSITION, position_in},
+        result::add_changed_row,
     },
     status::{problems::*, release::*},
 };

@@ -18,6 +18,7 @@ pub mod entry;
 mod extensions;
 pub mod membership;
 pub mod message;
+mod receipt;
 mod stored;
 pub mod types;
 

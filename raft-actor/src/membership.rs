@@ -398,7 +398,7 @@ impl Membership {
         let mut only =
             Membership { members, changed: true, version, removed, extensions, ..Membership::default() };
         only.plan_mut().size = self.plan().size;
-        Some(only.without_hold())
+        Some(only.without_hold().with_announcement(None))
     }
 
     /// Returns this membership with another [`genesis`](Membership::genesis).
@@ -651,10 +651,10 @@ impl Membership {
         self
     }
 
-    /// Returns whether only the recorded incarnations and the version differ from `before`. The leader
-    /// changes these by itself.
+    /// Returns whether only the recorded incarnations, the version and the record of the upgrade differ from
+    /// `before`. The leader changes these by itself.
     pub(crate) fn has_members_of(&self, before: &Membership) -> bool {
-        let same = before.clone().with_version(self.version);
+        let same = before.clone().with_version(self.version).with_upgrade(self.is_upgraded());
         *self == before.nodes().fold(same, |same, node| same.with_incarnation(node, self.incarnation(node)))
     }
 

@@ -183,6 +183,8 @@ pub fn show_effect(node: NodeId, effect: &Effect) -> String {
         Effect::RestoreSnapshot { snapshot } => format!("restores {}", show_snapshot(snapshot)),
         Effect::MembershipChanged { log_id, .. } => format!("has changed the members at {log_id}"),
         Effect::MembershipRefused { reason, .. } => format!("rejects the change: {reason}"),
+        Effect::RecordResults { term } => format!("records the results of term {term}"),
+        Effect::ExpectResults { results } => format!("expects {} results", results.len()),
         Effect::PeerRejected { peer, .. } => format!("rejects n{peer}"),
         Effect::PeersChanged { peers } => {
             let peers: Vec<String> = peers.keys().map(|peer| format!("n{peer}")).collect();

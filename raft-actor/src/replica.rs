@@ -137,6 +137,8 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
     const ENCODING: Encoding = S::ENCODING;
     const INFO: MachineInfo = MachineInfo {
         receives_skipped_commands: true,
+        has_receipts: true,
+        has_rows: S::INFO.has_rows,
         outbox_names: S::INFO.outbox_names,
         application_part: |command| {
             let (head, command) = SessionCommand::take(command, S::INFO.outbox_names).ok()?;

@@ -28,6 +28,7 @@ pub(crate) mod message_pack;
 pub(crate) mod named_outbox;
 pub(crate) mod records;
 mod restore_probe;
+pub(crate) mod result;
 mod serde_machine;
 
 pub(crate) use allowance::Allowance;

@@ -12,6 +12,7 @@ mod housekeeping;
 mod read_back;
 mod rebuild;
 pub(crate) mod replay;
+mod results;
 mod skips;
 mod turn;
 mod watchdog;
@@ -36,6 +37,7 @@ use self::{
     database::{as_no_space, read_error},
     housekeeping::{Sizes, View},
     read_back::with_read_back,
+    results::Results,
     skips::Skips,
     turn::{CLOCK_EVERY, Committed, Errors, Turn},
     watchdog::{ProgressFlag, ProgressReader, Watchdog},
@@ -124,6 +126,7 @@ impl Applier {
             progress: watchdog.progress.clone(),
             begun: Arc::default(),
             skips: Skips::new(state_machine.machine_type(), &membership),
+            results: Results::new(state_machine.machine_type().recorder()),
             errors: Errors::new(),
             allowances: VecDeque::new(),
             failure: None,
@@ -195,6 +198,8 @@ impl Applier {
                     }
                 }
                 ToApplier::Skip(decision) => machine.skip(*decision),
+                ToApplier::RecordResults(term) => machine.results.recording = Some(term),
+                ToApplier::ExpectResults(results) => machine.results.expected.extend(results),
                 ToApplier::Read(reads) => machine.reads.extend(reads),
                 ToApplier::WaitFor { id, condition } => machine.new_conditions.push((id, condition)),
                 ToApplier::StopWaiting { id } => drop(machine.conditions.remove(&id)),
@@ -266,8 +271,14 @@ impl Applier {
         if machine.applied == before {
             return self.check_database().map(drop);
         }
-        machine.applied_at = Some(began);
-        let (last, now) = machine.applied;
+        if let Some(mismatch) = machine.results.mismatch.take() {
+            self.consensus.send(ToConsensus::ResultDiffers(mismatch));
+        }
+        let ((last, now), results) = (machine.applied, std::mem::take(&mut machine.results.recorded));
+        // A receipt has the time of the entry before it, and must not turn the time of reads back.
+        if (last.term, now) != (before.0.term, before.1) {
+            machine.applied_at = Some(began);
+        }
         // Only a leader needs the deadline, and it always applies an entry first. So there is no need to
         // report it after a start or a restore.
         let at = machine.next_deadline;
@@ -288,7 +299,7 @@ impl Applier {
                 yield_once().await;
             }
         }
-        self.consensus.send(ToConsensus::Applied { index: last.index });
+        self.consensus.send(ToConsensus::Applied { index: last.index, results });
         Ok(())
     }
 
@@ -467,6 +478,7 @@ struct Machine {
     /// Before this entry, the state is older than it was before the restart.
     replay_end: LogId,
     skips: Skips,
+    results: Results,
     /// See the fields of [`Turn`].
     errors: Errors,
     allowances: VecDeque<(LogIndex, Allowance)>,
@@ -572,6 +584,7 @@ impl Machine {
         self.begun.fetch_max(last.map_or(0, |entry| entry.id.index.0), Ordering::SeqCst);
         let first = self.applied.0.index.next().0;
         let span = tracing::debug_span!("apply", first, last = tracing::field::Empty).entered();
+        self.results.begin_turn(self.applied.0.index);
         let mut turn = Turn {
             entries: &[],
             is_awaited: false,
@@ -585,6 +598,7 @@ impl Machine {
             is_complete: false,
             has_records: false,
             skips: &mut self.skips,
+            results: &mut self.results,
             errors: &mut self.errors,
             allowances: &mut self.allowances,
             is_unreadable: false,
@@ -595,7 +609,7 @@ impl Machine {
         if !matches!(outcome, Ok(Ok(()))) {
             let (machine_type, is_outside) = (self.state_machine.machine_type(), take_failed_outside());
             // An error of a state machine in memory is its way to stop the node.
-            let is_survivable = outcome.is_err() || self.is_durable;
+            let is_survivable = outcome.is_err() || self.is_durable || turn.results.mismatch.is_some();
             let (event, cause) = match &outcome {
                 Ok(result) => ("failed", result.as_ref().err().map(ToString::to_string).unwrap_or_default()),
                 Err(panic) => (PANICKED, panic_message(&**panic).to_owned()),

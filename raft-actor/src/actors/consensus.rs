@@ -220,7 +220,10 @@ impl Consensus {
                 inputs.extend(clients.change_membership(change, reply, raft, peers, now));
             }
             ToConsensus::SkipCommand { index, reply } => inputs.push(clients.skip_command(index, reply, now)),
-            ToConsensus::ApplyFailed { failure, reply } => self.apply_failed(*failure, reply, now),
+            ToConsensus::ApplyFailed { failure, mismatch, reply } => {
+                self.apply_failed(*failure, mismatch, reply, now);
+            }
+            ToConsensus::ResultDiffers(mismatch) => self.result_differs(mismatch, false),
             ToConsensus::ProbeFailed { peer, address } => self.probe_failed(peer, &address, now),
             ToConsensus::Report(action) => reports.events.publish(now, EventKind::SelfRepair { action }),
             ToConsensus::TransferLeadership { to, reply } => {
@@ -246,11 +249,8 @@ impl Consensus {
             ToConsensus::Shutdown => self.shutdown.begin(now),
             ToConsensus::Deliver(batch) => batch.into_iter().for_each(|envelope| self.receive(envelope, now)),
             ToConsensus::ElectionTimeout => self.election_timer_fired(now),
-            ToConsensus::Flushed { sequence } => {
-                reports.metering.flushed(sequence, now);
-                inputs.push(Input::Flushed { sequence });
-            }
-            ToConsensus::Applied { index } => self.collect_applied(index, now),
+            ToConsensus::Flushed { sequence } => self.flushed(sequence, now),
+            ToConsensus::Applied { index, results } => self.collect_applied(index, results, now),
             ToConsensus::Input(input) => self.collect_input(*input, now),
             ToConsensus::NotAMember { peer } => peers.connection_refused(peer, raft, inputs, now),
             ToConsensus::Connection { peer, replicator, .. } if peers.has_successor(peer, replicator) => {}
@@ -270,6 +270,11 @@ impl Consensus {
             ToConsensus::Scrubbed(part, found) => inputs.extend(reports.storage.update(raft, part, *found)),
             ToConsensus::Failed { reason } => self.shutdown.fail(reason),
         }
+    }
+
+    fn flushed(&mut self, sequence: u64, now: Time) {
+        self.reports.metering.flushed(sequence, now);
+        self.inputs.push(Input::Flushed { sequence });
     }
 
     fn connection_changed(&mut self, peer: NodeId, change: ConnectionChange, now: Time) {
@@ -351,6 +356,9 @@ impl Consensus {
         }
         if matches!(message, Message::ReadIndex(_)) && self.config.skips_panics() {
             inputs.push(Input::ApplyBegun { index: LogIndex(self.actors.begun.load(Ordering::SeqCst)) });
+        }
+        if matches!(message, Message::ReadIndex(_)) && clients.screening.has_other_build(from) {
+            inputs.push(Input::ReceiptWanted);
         }
         match message {
             Message::ForwardWrites(forward) => {
@@ -540,6 +548,10 @@ impl Consensus {
     }
 
     fn continue_shutdown(&mut self, now: Time) {
+        if !self.shutdown.is_running() && self.raft.owes_receipt() {
+            self.inputs.push(Input::ReceiptWanted);
+            self.step(now);
+        }
         let waits = !self.shutdown.is_running()
             && self.reports.digests.is_large
             && self.raft.turn_view().awaits_successor;

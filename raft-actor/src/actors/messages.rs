@@ -27,6 +27,7 @@ use crate::{
     },
     message::{Envelope, IdentityMismatch, Message},
     meters::Meters,
+    receipt::{EntryResult, Mismatch},
     runtime::{Slot, Watch, mailbox::Addr},
     state_machine::DatabaseMonitor,
     state_machine::SharedMonitor,
@@ -115,10 +116,16 @@ pub(crate) enum ToConsensus {
     /// See `Input::Applied`.
     Applied {
         index: LogIndex,
+        /// See `Input::Results`.
+        results: Vec<EntryResult>,
     },
+    /// The state machine has applied an entry with another result than the recorded one, and can't undo it.
+    ResultDiffers(Mismatch),
     /// See `Input::ApplyFailed`. The reply is that of `Raft::rebuild_sources`.
     ApplyFailed {
         failure: Box<ApplyFailure>,
+        /// Set if the failure is another result than the recorded one.
+        mismatch: Option<Mismatch>,
         reply: oneshot::Sender<(Option<SnapshotMeta>, Vec<Decision>)>,
     },
     /// Something else that the core has to know. Boxed because inputs are large.
@@ -266,6 +273,9 @@ pub(crate) enum ToApplier {
     },
     /// Skip the command of this committed decision.
     Skip(Box<Decision>),
+    /// See the effects with these names.
+    RecordResults(Term),
+    ExpectResults(Vec<EntryResult>),
     /// Run these reads on the current state.
     Read(Vec<Read>),
     /// Call this function now and after each change of the state, until it returns false.

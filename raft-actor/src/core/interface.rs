@@ -12,6 +12,7 @@ use crate::{
     entry::{Entries, LogWrite, SnapshotMeta},
     membership::{ChangeError, Membership, MembershipChange, TransferError, decision::ApplyFailure},
     message::{IdentityMismatch, Message, ReadId},
+    receipt::{EntryResult, Mismatch},
     types::{ClusterTime, GroupId, LogId, LogIndex, NodeId, Role, SenderIdentity, Term, Time},
 };
 
@@ -257,6 +258,18 @@ pub enum Input {
     /// The files of the log take this much space. Only a node with an archive reports it.
     #[doc(hidden)]
     LogSize { bytes: u64 },
+    /// The hashes of applied entries, after [`Effect::RecordResults`]. This precedes [`Input::Applied`].
+    #[doc(hidden)]
+    Results { results: Vec<EntryResult> },
+    /// The leader must record the results of its current entries without delay.
+    #[doc(hidden)]
+    ReceiptWanted,
+    /// The state machine has computed another result than that of an [`Effect::ExpectResults`].
+    #[doc(hidden)]
+    ResultDiffers { mismatch: Mismatch },
+    /// All nodes of a sharded cluster can read receipts.
+    #[doc(hidden)]
+    ClusterUpgraded,
 }
 
 /// Something to do. Carry out effects in the order in which the core returns them.
@@ -419,6 +432,12 @@ pub enum Effect {
     /// The state machine must skip the command at `index`, as the membership at `decided_at` says.
     #[doc(hidden)]
     SkipCommand { index: LogIndex, decided_at: LogIndex },
+    /// Report [`Input::Results`] for the entries of this term.
+    #[doc(hidden)]
+    RecordResults { term: Term },
+    /// Another build has recorded these results, which the state machine must reproduce.
+    #[doc(hidden)]
+    ExpectResults { results: Vec<EntryResult> },
 }
 
 /// Why a node reads old entries from its log.

@@ -302,9 +302,10 @@ fn continues_at(
     Ok(true)
 }
 
-/// A state that has skipped a command has the decision before it reaches the entry with that decision.
+/// A state that has skipped a command has the decision before it reaches the entry with that decision. Only
+/// states have an announcement.
 fn is_same((id, members): (LogId, &Membership), contained: &SnapshotMeta) -> bool {
-    let plain = |members: &Membership| members.clone().with_decision(None);
+    let plain = |members: &Membership| members.clone().with_decision(None).with_announcement(None);
     id == contained.membership_log_id && plain(members) == plain(&contained.membership)
 }
 

@@ -12,7 +12,7 @@ use crate::{
     old_data::state_machine::Layout,
     state_machine::{
         Batch, BatchEntry, BatchSource, BatchStateMachine, Encoding, Position, RecordChange,
-        StateMachineError,
+        StateMachineError, result,
     },
     types::ClusterTime,
 };
@@ -164,6 +164,10 @@ where
     }
 
     fn reply(&mut self, output: S::Output) {
+        // The output of a retry is no result, because replicas can drop different outputs.
+        if !S::INFO.has_rows {
+            result::add_output(&output);
+        }
         match self.current.take() {
             Some((at, Retries::Session(write))) if at.is_first_layout() => {
                 let answer = S::encode_first_layout_output(at, &output).unwrap_or_default();

@@ -10,8 +10,8 @@ use crc_fast::CrcAlgorithm;
 use serde::Serialize;
 
 pub(crate) use self::executable::executable_id;
-pub(super) use self::hasher::mix;
-use self::hasher::{hash_of, hash_of_bytes};
+use self::hasher::hash_of;
+pub(super) use self::hasher::{hash_of_bytes, mix};
 pub use self::request::{request_fingerprint, request_hash};
 use super::StateMachineError;
 use crate::status::DigestValue;

@@ -13,6 +13,10 @@ pub struct MachineInfo {
     pub receives_skipped_commands: bool,
     /// Whether the log has each command as MessagePack encodes and decodes a request.
     pub logs_requests: bool,
+    /// Whether no command begins like a receipt, so that the leader can record the results.
+    pub has_receipts: bool,
+    /// Whether the result of an entry is the rows that it changes, and not its output.
+    pub has_rows: bool,
     /// How the records in the database contain the idempotency keys.
     pub key_records: KeyRecords,
     /// Returns the names of the outboxes whose acknowledgements the state machine applies.
@@ -32,6 +36,8 @@ impl MachineInfo {
         restores_atomically: false,
         receives_skipped_commands: false,
         logs_requests: false,
+        has_receipts: false,
+        has_rows: false,
         key_records: KeyRecords::Single,
         outbox_names: Vec::new,
         application_part: |command| Some(command),

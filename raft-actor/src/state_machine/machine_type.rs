@@ -7,16 +7,18 @@ use std::{any::TypeId, io};
 use bytes::Bytes;
 
 use super::{
-    BatchStateMachine, Encoding, StateMachineError, build_of, guard::panic_as_error,
+    BatchStateMachine, Encoding, StateMachineError, build_of, executable_id, guard::panic_as_error,
     message_pack::snapshot::SMALL_BYTES,
 };
-use crate::entry::SnapshotMeta;
+use crate::{entry::SnapshotMeta, receipt::Recorder};
 
 /// The items of a [`BatchStateMachine`] that need no instance.
 pub(crate) struct MachineType {
     pub(crate) id: TypeId,
     pub(crate) is_witness: bool,
     pub(crate) restores_atomically: bool,
+    pub(crate) has_receipts: bool,
+    has_rows: bool,
     pub(crate) encoding: Encoding,
     /// Identifies the executable and the type.
     pub(crate) build: fn() -> u64,
@@ -44,12 +46,19 @@ impl MachineType {
         if (self.is_built_in)(command) { Encoding::MessagePack } else { self.encoding.of(command) }
     }
 
+    /// Returns `None` if the log of this state machine has no receipts.
+    pub(crate) fn recorder(&self) -> Option<Recorder> {
+        self.has_receipts.then(|| Recorder::new(self.has_rows, (self.build)(), executable_id() as u32))
+    }
+
     pub(crate) fn of<S: BatchStateMachine>() -> &'static MachineType {
         const {
             &MachineType {
                 id: TypeId::of::<S>(),
                 is_witness: S::INFO.is_witness,
                 restores_atomically: S::INFO.restores_atomically,
+                has_receipts: S::INFO.has_receipts,
+                has_rows: S::INFO.has_rows,
                 encoding: S::ENCODING,
                 build: build_of::<S>,
                 check_command: |command| panic_as_error(|| S::decode_command(command).map(drop)),

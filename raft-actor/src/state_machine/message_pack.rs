@@ -11,6 +11,7 @@ mod fields;
 mod fingerprint;
 mod items;
 mod losses;
+mod result;
 mod scratch;
 pub(super) mod snapshot;
 mod stream;
@@ -23,9 +24,9 @@ use serde::{
     de::{DeserializeOwned, Error as _, value::Error},
 };
 
-pub(crate) use self::fingerprint::fingerprint;
 use self::{decoder::Decoder, encoder::Encoder, items::Ignorable};
 pub use self::{fault::Fault, text::command_text};
+pub(crate) use self::{fingerprint::fingerprint, result::result_hash};
 
 /// Tells these bytes from those of other encodings. The last byte is the version of the format.
 ///

@@ -279,6 +279,7 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
     const ENCODING: Encoding = Encoding::MessagePack;
     const INFO: MachineInfo = MachineInfo {
         logs_requests: true,
+        has_rows: true,
         key_records: KeyRecords::Packed,
         outbox_names: || Schema(S::TABLES).outboxes().map(|outbox| outbox.identity().0).collect(),
         ..MachineInfo::DEFAULT

@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use raft_actor::Encoding;
+use raft_actor::{Encoding, internal::add_changed_row};
 use redb::{ReadOnlyTable, ReadableTable, WriteTransaction};
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -213,6 +213,7 @@ impl<'a> Transaction<'a> {
                 Some(stored) => rows.insert(key, &**stored)?,
                 None => rows.remove(key)?,
             };
+            add_changed_row(key, previous.as_ref().map(|it| it.value()), stored.as_deref());
             Ok(previous.map(|it| it.value().len()))
         });
         let previous = self.noted(previous)?;

@@ -83,7 +83,7 @@ impl Machine {
         self.allowances.clear();
         self.errors.clear();
         self.state_machine.clear_outputs();
-        self.failure = None;
+        (self.failure, self.results.mismatch) = (None, None);
         self.conditions.extend(self.new_conditions.drain(..));
         let error = ReadError::Unreachable { reason: DAMAGED_DATABASE.to_owned() };
         self.reads.drain(..).for_each(|read| read.answer(Err(error.clone())));

@@ -48,6 +48,10 @@ pub(crate) fn initial_state(machine: &mut dyn AnyMachine) -> Option<Vec<u8>> {
 impl Applier {
     /// Lets the node continue after a failure that [`Machine::apply`] has recorded.
     pub(crate) fn with_rebuilder(mut self, rebuilder: Option<Rebuilder>) -> Applier {
+        if let Some(machine) = &mut self.machine {
+            let can_roll_back = !machine.is_durable || machine.state_machine.backend().is_some();
+            machine.results.halts = rebuilder.is_some() && can_roll_back;
+        }
         self.rebuilder = rebuilder;
         self
     }
@@ -106,9 +110,11 @@ impl Applier {
     ) -> Result<bool, Stop> {
         let last = failure.entry.index.previous();
         self.answer_through(last)?;
-        self.consensus.send(ToConsensus::Applied { index: last });
+        let own = &mut self.machine.as_mut().ok_or(Stop::Shutdown)?.results;
+        let (results, mismatch) = (std::mem::take(&mut own.recorded), own.mismatch.take());
+        self.consensus.send(ToConsensus::Applied { index: last, results });
         let (reply, sources) = oneshot::channel();
-        self.consensus.send(ToConsensus::ApplyFailed { failure: Box::new(failure), reply });
+        self.consensus.send(ToConsensus::ApplyFailed { failure: Box::new(failure), mismatch, reply });
         let (snapshot, skips) =
             self.watchdog.watch(context, pin!(sources)).await.map_err(|_| Stop::Shutdown)?;
         // After a restore or a recovery, only the snapshot has the new index, until the next commit.

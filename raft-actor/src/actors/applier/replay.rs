@@ -8,7 +8,9 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{AnyMachine, read_back::with_read_back, skips::Skips, turn::Turn, watchdog::ProgressFlag};
+use super::{
+    AnyMachine, read_back::with_read_back, results::Results, skips::Skips, turn::Turn, watchdog::ProgressFlag,
+};
 use crate::{
     entry::{Entry, Payload, SnapshotMeta, SnapshotView},
     error::{panic_message, wording::PANICKED},
@@ -24,6 +26,7 @@ pub struct Replayer {
     machine: Box<dyn AnyMachine>,
     contained: SnapshotMeta,
     skips: Skips,
+    results: Results,
 }
 
 /// A command of the application that a [`Replayer`] has applied.
@@ -50,7 +53,8 @@ impl Replayer {
     pub(crate) fn new(mut machine: Box<dyn AnyMachine>) -> Result<Replayer, StateMachineError> {
         let contained = position_in(&machine.load_records()?.unwrap_or_default())?;
         let skips = Skips::new(machine.machine_type(), &contained.membership);
-        Ok(Replayer { machine, contained, skips })
+        let results = Results::new(machine.machine_type().recorder());
+        Ok(Replayer { machine, contained, skips, results })
     }
 
     /// Describes the state, like a snapshot.
@@ -85,7 +89,7 @@ impl Replayer {
         let (mut position, part) = (0, self.machine.machine_type().application_part);
         let mut batches = entries.split_inclusive(|entry| matches!(entry.payload, Payload::Membership(_)));
         let applied = batches.try_for_each(|batch| self.apply_batch(batch, version));
-        for Entry { id, payload, .. } in entries {
+        for Entry { id, payload, .. } in entries.iter().filter(|it| !self.results.is_receipt(it)) {
             let Some(output) = self.machine.find_output(*id, &mut position) else { break };
             if let Payload::Command(command) = payload
                 && let Some(command) = part(command)
@@ -106,6 +110,7 @@ impl Replayer {
         let members = *contained.membership.clone();
         let members = if version > members.version() { members.with_version(version) } else { members };
         let (mut membership, later) = ((contained.membership_log_id, Box::new(members)), VecDeque::new());
+        self.results.begin_turn(contained.last.index);
         let mut turn = Turn {
             entries,
             is_awaited: true,
@@ -119,6 +124,7 @@ impl Replayer {
             is_complete: false,
             has_records: false,
             skips: &mut self.skips,
+            results: &mut self.results,
             errors: &mut Vec::new(),
             allowances: &mut VecDeque::new(),
             is_unreadable: false,

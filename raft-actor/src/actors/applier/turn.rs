@@ -4,7 +4,11 @@ use std::collections::{VecDeque, vec_deque};
 
 use bytes::Bytes;
 
-use super::{skips::Skips, watchdog::ProgressFlag};
+use super::{
+    results::{Results, note_receipt},
+    skips::Skips,
+    watchdog::ProgressFlag,
+};
 use crate::{
     entry::{Entries, Entry, Payload, SnapshotMeta},
     error::{WriteError, one_line},
@@ -12,6 +16,7 @@ use crate::{
     old_data::state_machine::Layout,
     state_machine::{
         Allowance, MachineType, Position, RecordChange, StateMachineError, fingerprint, position_record,
+        result,
     },
     types::{ClusterTime, LogId, LogIndex},
 };
@@ -56,6 +61,7 @@ pub(crate) struct Turn<'a> {
     /// Whether the state machine has received the records that belong to `last`.
     pub(super) has_records: bool,
     pub(super) skips: &'a mut Skips,
+    pub(super) results: &'a mut Results,
     pub(super) errors: &'a mut Errors,
     /// The allowances of the waiting clients that have one, in the order of the log.
     pub(super) allowances: &'a mut VecDeque<(LogIndex, Allowance)>,
@@ -73,8 +79,37 @@ impl<'a> Turn<'a> {
         if let Some(id) = self.in_progress {
             return Err(missing_reply(id));
         }
+        self.results.end_entry(&self.membership.1)?;
         self.has_records = false;
         self.progress.set();
+        let entry = loop {
+            match self.advance() {
+                Some(entry) if self.results.is_receipt(entry) => note_receipt(entry, &mut self.membership.1),
+                Some(entry) => break entry,
+                None => return Ok(None),
+            }
+        };
+        self.results.begin_entry(entry);
+        let version = self.membership.1.version();
+        let mut at = Position::new(entry.id).with_time(entry.time).with_version(version);
+        at.layout = Layout::of(entry, &self.membership.1);
+        match &entry.payload {
+            Payload::Command(command) => {
+                at.is_skipped =
+                    self.skips.may_cover(entry) && self.skips.covers(entry, command, &mut self.membership.1);
+                if at.is_skipped {
+                    result::waive();
+                }
+                return Ok(Some((at, Some(command))));
+            }
+            Payload::Membership(membership) => self.change_members(entry.id, membership),
+            Payload::Noop => {}
+        }
+        Ok(Some((at, None)))
+    }
+
+    #[inline]
+    fn advance(&mut self) -> Option<&'a Entry> {
         while self.entries.is_empty()
             && let Some(batch) = self.later.next()
         {
@@ -83,24 +118,12 @@ impl<'a> Turn<'a> {
         let is_over = *self.since_clock >= CLOCK_EVERY && (self.is_over)();
         let Some((entry, rest)) = self.entries.split_first().filter(|_| !is_over) else {
             self.is_complete = true;
-            return Ok(None);
+            return None;
         };
         *self.since_clock = *self.since_clock % CLOCK_EVERY + 1;
         self.entries = rest;
         self.last = (entry.id, entry.time);
-        let version = self.membership.1.version();
-        let mut at = Position::new(entry.id).with_time(entry.time).with_version(version);
-        at.layout = Layout::of(entry, &self.membership.1);
-        match &entry.payload {
-            Payload::Command(command) => {
-                at.is_skipped =
-                    self.skips.may_cover(entry) && self.skips.covers(entry, command, &mut self.membership.1);
-                return Ok(Some((at, Some(command))));
-            }
-            Payload::Membership(membership) => self.change_members(entry.id, membership),
-            Payload::Noop => {}
-        }
-        Ok(Some((at, None)))
+        Some(entry)
     }
 
     /// Removes and returns the allowance for the output of the entry at `index`.
@@ -116,7 +139,8 @@ impl<'a> Turn<'a> {
 
     #[cold]
     fn change_members(&mut self, id: LogId, membership: &Membership) {
-        *self.membership = (id, Box::new(self.skips.merge(membership)));
+        let members = self.skips.merge(membership).with_announcement(self.membership.1.announcement());
+        *self.membership = (id, Box::new(members));
     }
 
     pub(super) fn records(&mut self) -> Vec<RecordChange> {

@@ -188,7 +188,9 @@ impl Watchdog {
             // The sender repeats this message.
             ToApplier::CheckDatabase { rewrites } => *rewrites,
             ToApplier::Housekeeping(..)
+            | ToApplier::ExpectResults(_)
             | ToApplier::Inspect(_)
+            | ToApplier::RecordResults(_)
             | ToApplier::Restore(_)
             | ToApplier::RewriteDatabase(_)
             | ToApplier::Skip(_)

@@ -10,6 +10,7 @@ use crate::{
     core::Input,
     entry::SnapshotMeta,
     membership::decision::{ApplyFailure, Decision},
+    receipt::Mismatch,
     types::{LogIndex, Time},
 };
 
@@ -30,13 +31,25 @@ impl Consensus {
     pub(super) fn apply_failed(
         &mut self,
         failure: ApplyFailure,
+        mismatch: Option<Mismatch>,
         reply: oneshot::Sender<(Option<SnapshotMeta>, Vec<Decision>)>,
         now: Time,
     ) {
-        tracing::error!(target: LOG_TARGET, "{}", self.raft.describe_halt(&failure));
+        match mismatch {
+            Some(mismatch) => self.result_differs(mismatch, true),
+            None => tracing::error!(target: LOG_TARGET, "{}", self.raft.describe_halt(&failure)),
+        }
         self.reports.metering.meters.apply_failures += 1;
         self.inputs.push(Input::ApplyFailed { failure: failure.clone() });
         self.last_failure = Some(LastFailure { failure, is_skipped: false, at: now, rebuild: Some(reply) });
+    }
+
+    pub(super) fn result_differs(&mut self, mismatch: Mismatch, halts: bool) {
+        if self.raft.mismatch().is_none() {
+            tracing::error!(target: LOG_TARGET, "{}", self.raft.describe_mismatch(mismatch, halts));
+            // The core must know this before the applied entries make a snapshot due.
+            self.inputs.insert(0, Input::ResultDiffers { mismatch });
+        }
     }
 
     /// A rebuild waits for the snapshot of the previous one. The core purges nothing until it has ended.

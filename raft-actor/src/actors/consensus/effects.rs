@@ -60,6 +60,8 @@ impl Consensus {
             Effect::FenceLifted { fence } => self.log_lifted_fence(fence),
             Effect::SelfRepair { action } => self.log_repair(&action),
             Effect::SkipCommand { decided_at, .. } => self.skip_command(decided_at),
+            Effect::RecordResults { term } => self.actors.applier.send(ToApplier::RecordResults(term)),
+            Effect::ExpectResults { results } => self.actors.applier.send(ToApplier::ExpectResults(results)),
             Effect::SkipIndexes { last } => self.replace_state(ToApplier::SkipTo(last), now),
             Effect::TakeSnapshot => self.take_snapshot(false, now),
             Effect::TakeFullSnapshot => self.take_snapshot(true, now),

@@ -8,6 +8,7 @@ use crate::{
     actors::messages::{Consistency, Read, ToLogStore},
     core::{Contradiction, Input, Obstacle},
     error::ReadError,
+    receipt::EntryResult,
     types::{LogId, LogIndex, Time},
 };
 
@@ -72,6 +73,10 @@ impl Consensus {
                 "it may have applied entry {last} before it stopped, but waits for a decision on a failed \
                  command; use another node, or run `raftctl health`"
             ),
+            Obstacle::NoReceipt => format!(
+                "another build had applied entry {last} before it stopped, and only a leader can confirm that \
+                 this build gets the same results; {NEXT_STEP}"
+            ),
             Obstacle::OlderBuild => format!(
                 "it had applied entry {last} before it stopped, but this build is too old for that entry; \
                  start the newer build"
@@ -104,7 +109,7 @@ impl Consensus {
         let stalled_for: Option<Duration> =
             self.raft.apply_stalled_for(now).max(self.raft.disk_stalled_for(now));
         let error: ReadError = match self.raft.replay().replay_obstacle {
-            Some(Obstacle::NoRecord) if now < self.restart.holds_until => return,
+            Some(Obstacle::NoRecord | Obstacle::NoReceipt) if now < self.restart.holds_until => return,
             Some(obstacle) => ReadError::Unreachable { reason: self.describe(obstacle) },
             None if !self.raft.replay().is_replaying => {
                 self.clients.new_reads.append(&mut self.restart.held_reads);
@@ -117,7 +122,10 @@ impl Consensus {
     }
 
     /// Informs the core, and schedules the next record.
-    pub(super) fn collect_applied(&mut self, index: LogIndex, now: Time) {
+    pub(super) fn collect_applied(&mut self, index: LogIndex, results: Vec<EntryResult>, now: Time) {
+        if !results.is_empty() {
+            self.inputs.push(Input::Results { results });
+        }
         self.inputs.push(Input::Applied { index });
         if self.restart.record_at.is_none() {
             let groups: usize = self.restart.count_groups.as_ref().map_or(1, |count| count().max(1));

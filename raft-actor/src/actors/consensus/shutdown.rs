@@ -88,7 +88,8 @@ impl Shutdown {
         // other nodes.
         let is_finished = !clients.writes.any_waiting()
             && clients.forwarding.is_empty()
-            && raft.applied_index() >= raft.commit_index();
+            && raft.applied_index() >= raft.commit_index()
+            && !raft.owes_receipt();
         // Committed writes need no quorum, and only this node can send their responses.
         let is_applying = raft.role() == Role::Leader
             && raft.applied_index() < raft.commit_index()

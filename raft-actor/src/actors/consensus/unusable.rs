@@ -12,6 +12,7 @@ use crate::{
     entry::{Entries, Entry, Payload, SnapshotMeta},
     membership::Membership,
     message::AppendEntries,
+    receipt::is_receipt,
     state_machine::MachineType,
     types::{ClusterTime, LogId, LogIndex, NodeId, Term},
 };
@@ -64,7 +65,7 @@ impl UnusableData {
                 && (machine_type.decodes_first_layout)(command)
         };
         let mut error_of = |entry: &Entry| match &entry.payload {
-            Payload::Command(command) if is_checked => {
+            Payload::Command(command) if is_checked && !(machine_type.has_receipts && is_receipt(entry)) => {
                 (machine_type.check_command)(command).err().filter(|_| !is_first_layout(entry, command))
             }
             Payload::Membership(membership) => {

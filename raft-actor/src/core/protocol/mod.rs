@@ -74,6 +74,8 @@ mod lost_disks;
 mod priorities_and_witnesses;
 #[path = "additions/readiness.rs"]
 mod readiness;
+#[path = "additions/receipts.rs"]
+mod receipts;
 #[path = "additions/restart.rs"]
 mod restart;
 #[path = "additions/skip_decisions.rs"]

@@ -6,9 +6,18 @@ use std::{
 };
 
 use super::{
-    apply_failures::Failures, archive_hold::ArchiveHold, cluster_time::ClusterClock,
-    failure_reports::Reported, first_snapshot::FirstSnapshot, full_disks::Space, healing::Damage,
-    leader_first::LeaderFirst, log::Log, progress::Progress, trailing_entries::Trailing,
+    apply_failures::Failures,
+    archive_hold::ArchiveHold,
+    cluster_time::ClusterClock,
+    failure_reports::Reported,
+    first_snapshot::FirstSnapshot,
+    full_disks::Space,
+    healing::Damage,
+    leader_first::LeaderFirst,
+    log::Log,
+    progress::Progress,
+    receipts::{Receipts, Recording},
+    trailing_entries::Trailing,
 };
 use crate::{
     config::Config,
@@ -82,6 +91,7 @@ pub(crate) struct Protocol {
     pub(super) failures: Failures,
     pub(super) leader_first: LeaderFirst,
     pub(super) reported: Reported,
+    pub(super) receipts: Receipts,
     /// Set until a restored or recovered cluster has skipped the log indexes of its predecessor.
     pub(super) skip: Option<super::terms_after_restore::Skip>,
     /// The start of the node, on its own clock and as Unix time. `None` in a core without a node.
@@ -132,6 +142,7 @@ pub(super) struct Leadership {
     pub(super) transfer: Option<Transfer>,
     /// The membership change that a caller is waiting for.
     pub(super) change: Option<PendingChange>,
+    pub(super) recording: Option<Recording>,
 }
 
 /// The reads that a leader has to answer, and its lease.
@@ -442,6 +453,7 @@ impl Protocol {
             failures,
             leader_first: LeaderFirst::default(),
             reported: Reported::default(),
+            receipts: Receipts::default(),
             skip: None,
             started: None,
             effects: Effects::new(),

@@ -88,6 +88,10 @@ impl Protocol {
             Input::Impaired { is_impaired } => self.is_impaired = is_impaired,
             Input::ApplyFailed { failure } => self.apply_failed(failure),
             Input::StateRebuilt { was_slow } => self.state_rebuilt(was_slow),
+            Input::Results { results } => self.results_computed(results),
+            Input::ReceiptWanted => self.receipt_wanted(),
+            Input::ResultDiffers { mismatch } => self.failures.mismatch = Some(mismatch),
+            Input::ClusterUpgraded => self.receipts.is_cluster_upgraded = true,
             Input::ApplyBegun { index } => self.leader_first.begun = Some(index),
             Input::Forwarded { peer } => self.peer_forwarded(peer),
             Input::StepDown => self.become_follower(self.term(), None),
@@ -138,6 +142,9 @@ impl Protocol {
         if self.leadership().is_some_and(|it| it.is_heartbeat_due) || self.is_decision_pending() {
             self.decide_failure();
         }
+        if self.leadership().is_some_and(|it| it.is_heartbeat_due) {
+            self.record_upgrade();
+        }
         if self.skip.is_some() {
             self.skip_indexes();
         }
@@ -147,6 +154,7 @@ impl Protocol {
 
     #[inline]
     pub(crate) fn end_step(&mut self, effects: &mut Effects) {
+        self.write_due_receipt();
         self.leave_if_removed();
         self.confirm_reads();
         if self.snapshots.failure.is_some() {
@@ -210,6 +218,7 @@ impl Protocol {
             self.reads_deadline(),
             self.removal_deadline(),
             self.time_entry_due(),
+            self.receipt_due(),
         ];
         others.into_iter().flatten().fold(own, Time::min)
     }

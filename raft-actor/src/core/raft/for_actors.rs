@@ -9,12 +9,13 @@ use crate::{
         ApplicationPart, Contradiction, Input, Obstacle, Unarchived,
         autopilot::{Autopilot, TurnView},
     },
-    entry::SnapshotMeta,
+    entry::{Entry, SnapshotMeta},
     extensions::{Extensions, tag},
     membership::{
         Membership,
         decision::{ApplyFailure, Decision},
     },
+    receipt::{Mismatch, Recorder},
     types::{ClusterTime, LogId, LogIndex, NodeId, SenderIdentity, Time},
 };
 
@@ -29,6 +30,7 @@ forward! {
     pub(crate) fn with_last_applied(self, record: LogId) -> Raft;
     pub(crate) fn with_handover(self, handover: &[u8]) -> Raft;
     pub(crate) fn with_first_snapshot(self, part: ApplicationPart, needs_creation: fn(&[u8]) -> bool) -> Raft;
+    pub(crate) fn with_receipts(self, own: Option<Recorder>, is_accepted: bool) -> Raft;
     pub(crate) fn with_archive(self, has_archive: bool) -> Raft;
 }
 
@@ -44,6 +46,7 @@ forward! {
     pub(crate) fn contradiction(&self) -> Option<Contradiction>;
     pub(crate) fn is_applying_first(&self) -> bool;
     pub(crate) fn owes_bound(&self) -> bool;
+    pub(crate) fn owes_receipt(&self) -> bool;
     pub(crate) fn handover(&self) -> Option<Vec<u8>>;
 
     // Identities.
@@ -56,6 +59,8 @@ forward! {
     pub(crate) fn applicable_index(&self) -> LogIndex;
     pub(crate) fn has_backlog_through(&self, last: LogIndex) -> bool;
     pub(crate) fn halt(&self) -> Option<&(ApplyFailure, Time)>;
+    pub(crate) fn mismatch(&self) -> Option<Mismatch>;
+    pub(crate) fn is_receipt(&self, entry: &Entry) -> bool;
     pub(crate) fn is_halt_overdue(&self) -> bool;
     pub(crate) fn rebuild_sources(&self) -> (Option<SnapshotMeta>, Vec<Decision>);
     pub(crate) fn decision_at(&self, at: LogIndex) -> Option<&Decision>;

@@ -1,13 +1,40 @@
 //! Tells an operator why a node waits at a failed entry, and what to do.
 
 use super::Raft;
-use crate::membership::decision::ApplyFailure;
+use crate::{
+    membership::decision::ApplyFailure,
+    receipt::{Mismatch, Recorder},
+};
 
 impl Raft {
     pub(crate) fn halt_error(&self) -> Option<String> {
+        if let Some(mismatch) = self.protocol.mismatch() {
+            return Some(self.describe_mismatch(mismatch, self.protocol.halt().is_some()));
+        }
         // A witness has no failure of its own, but it can be the leader.
         let own = self.protocol.halt().map(|(failure, _)| failure);
         own.or_else(|| self.protocol.open_failure()).map(|failure| self.describe_halt(failure))
+    }
+
+    pub(crate) fn describe_mismatch(&self, Mismatch { entry, recorded_by }: Mismatch, halts: bool) -> String {
+        let (node, index) = (self.protocol.id(), entry.index);
+        let own: u32 = self.protocol.recorder().map_or(0, Recorder::executable);
+        let problem = format!(
+            "build {own:08x} on node {node} gets another result for the entry at index {index} than build \
+             {recorded_by:08x}, which has applied it first"
+        );
+        let remedy =
+            format!("start build {recorded_by:08x} here, and put the changed rule behind `at.version`");
+        match halts {
+            true => format!(
+                "{problem}; the node halts before that entry, and no skip helps; {remedy}; only if all nodes \
+                 halt and acknowledged results may change, start one voter with `--accept-build {own:08x}`"
+            ),
+            false => format!(
+                "{problem}; the node cannot undo the entry, so its state is wrong; {remedy}; if it has a \
+                 database of its own, delete that first"
+            ),
+        }
     }
 
     pub(crate) fn describe_halt(&self, ApplyFailure { entry, command, reason, .. }: &ApplyFailure) -> String {

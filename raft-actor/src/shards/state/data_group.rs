@@ -21,7 +21,7 @@ use crate::{
     },
     state_machine::{
         Allowance, Batch, BatchStateMachine, Digest, Encoding, FeedView, MachineInfo, Position, Records,
-        StateMachineError, discard, encode, guarded, outbox_of, outside_command,
+        StateMachineError, discard, encode, guarded, outbox_of, outside_command, result,
     },
     types::{ClusterTime, GroupId, LogIndex, ShardId},
 };
@@ -509,6 +509,7 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
     const INFO: MachineInfo = MachineInfo {
         restores_atomically: true,
         receives_skipped_commands: true,
+        has_receipts: true,
         application_part: |command| (Sessions::<S>::INFO.application_part)(write_in(command)?),
         // A write can reach the log before its shard exists. A snapshot at that entry would lack the shard.
         needs_creation: |command| write_in(command).is_some(),
@@ -532,7 +533,12 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
                         batch.refuse(is_in_session);
                         continue;
                     }
-                    None => self.redirect(shard),
+                    None => {
+                        if self.unreadable.contains_key(&shard) {
+                            result::waive();
+                        }
+                        self.redirect(shard)
+                    }
                 },
                 GroupCommand::Create(mut shards) => {
                     shards.retain(|shard| !self.slots.contains_key(shard));

@@ -62,7 +62,7 @@ pub(in crate::state_machine) fn mix(hash: u64, word: u64) -> u64 {
 }
 
 #[inline]
-pub(super) fn hash_of_bytes(seed: u64, bytes: &[u8]) -> u64 {
+pub(in crate::state_machine) fn hash_of_bytes(seed: u64, bytes: &[u8]) -> u64 {
     let (words, rest) = bytes.as_chunks::<8>();
     let start: u64 = mix(seed, bytes.len() as u64);
     let hash: u64 = words.iter().fold(start, |hash, word| mix(hash, u64::from_le_bytes(*word)));

@@ -88,6 +88,10 @@ impl Screening {
         self.is_active
     }
 
+    pub(crate) fn has_other_build(&self, peer: NodeId) -> bool {
+        self.peers.get(&peer) == Some(&Build::Other)
+    }
+
     /// Called when a connection opens or breaks, because the peer may have restarted with another build.
     pub(crate) fn forget(&mut self, peer: NodeId) {
         self.peers.remove(&peer);

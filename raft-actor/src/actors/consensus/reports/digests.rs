@@ -135,8 +135,8 @@ impl Digests {
         let first = self.requests.iter().map(|request| request.time).chain(periodic).min();
         let Some(time) = first.filter(|time| *time <= last.time) else {
             self.last_time = Some(last.time);
-            self.has_commands =
-                self.has_commands || entries.iter().any(|entry| matches!(entry.payload, Payload::Command(_)));
+            let is_command = |it: &Entry| matches!(it.payload, Payload::Command(_)) && !raft.is_receipt(it);
+            self.has_commands = self.has_commands || entries.iter().any(is_command);
             return None;
         };
         let position: usize = entries.partition_point(|entry| entry.time < time).min(entries.len() - 1);

@@ -16,6 +16,7 @@ use crate::{
         Membership,
         decision::{ApplyFailure, Decision, Verdict},
     },
+    receipt::Mismatch,
     types::{LogId, LogIndex, Term, Time},
 };
 
@@ -23,6 +24,8 @@ use crate::{
 pub(super) struct Failures {
     /// The entry before which the state machine waits, and since when.
     pub(super) halt: Option<(ApplyFailure, Time)>,
+    /// The first entry with another result than its receipt. The state machine halts there if it can.
+    pub(super) mismatch: Option<Mismatch>,
     /// Whether the applier reads the latest snapshot and the entries after it.
     pub(super) is_rebuilding: bool,
     /// The node may have applied the entries through this one in an earlier run.
@@ -50,6 +53,7 @@ impl Protocol {
     /// `members` is the membership that the state contains at the start.
     pub(crate) fn with_state_of(mut self, members: &Membership) -> Protocol {
         self.failures.loaded = members.decided_at();
+        self.follow_announcement_in(members);
         self
     }
 
@@ -92,6 +96,18 @@ impl Protocol {
     /// Returns the failure at which the state machine waits, and since when.
     pub(crate) fn halt(&self) -> Option<&(ApplyFailure, Time)> {
         self.failures.halt.as_ref()
+    }
+
+    pub(crate) fn mismatch(&self) -> Option<Mismatch> {
+        self.failures.mismatch
+    }
+
+    /// Returns whether a mismatch keeps this node from leading, and a snapshot would not help. The leader
+    /// that has recorded the entry would cause the next mismatch, and so copy its state again and again. But
+    /// a halted node compacts no log, so it takes that snapshot before its disk is full.
+    pub(super) fn is_blocked_by_mismatch(&self) -> bool {
+        let stays = |it: Mismatch| it.entry.term == self.term() && !self.space.is_short;
+        !self.has_lost_state && self.mismatch().is_some_and(|it| self.halt().is_none() || stays(it))
     }
 
     pub(super) fn halted_at(&self) -> Option<LogIndex> {
@@ -140,6 +156,7 @@ impl Protocol {
                 if subject > self.dispatched_index {
                     self.effects.push(Effect::SkipCommand { index: subject, decided_at: at });
                     self.failures.halt.take_if(|(failure, _)| failure.entry.index == subject);
+                    self.failures.mismatch.take_if(|it| it.entry.index == subject);
                 } else if subject > self.applied_index {
                     // The state machine has the entry, and will either apply it or fail.
                     return;
@@ -192,6 +209,7 @@ impl Protocol {
     pub(super) fn state_replaced(&mut self, snapshot: &SnapshotMeta) {
         let loaded = snapshot.membership.decided_at();
         self.failures = Failures { loaded, ..Failures::after_start(self.failures.earlier_runs) };
+        self.follow_announcement_in(&snapshot.membership);
     }
 
     /// Returns the commit index for a peer whose log is known to match through `last`. The peer must have a

@@ -12,6 +12,7 @@ use std::time::Duration;
 use super::state::Protocol;
 use crate::{
     entry::Payload,
+    receipt::Recorder,
     types::{ClusterTime, Time},
 };
 
@@ -72,6 +73,9 @@ impl Protocol {
     /// Appends an entry without a command if the state machine waits for the current time.
     pub(super) fn write_due_time(&mut self) {
         if self.next_time_entry().is_some_and(|due| due <= self.cluster_time()) {
+            if self.recorder().is_some_and(Recorder::has_rows) {
+                self.precede_with_receipt();
+            }
             self.append_own(Payload::Noop);
         }
     }

@@ -12,6 +12,7 @@ use crate::{
     extensions::{Extensions, Tagged, tag},
     membership::decision::{ApplyFailure, Decision},
     message::Message,
+    receipt::Upgraded,
     types::{LogId, LogIndex, NodeId, Role, Term, Time},
 };
 
@@ -38,6 +39,9 @@ pub(super) struct Report {
     touched: LogId,
     pub(super) failure: Option<ApplyFailure>,
     releases: Releases,
+    /// Whether the message also has [`Upgraded`].
+    #[serde(skip)]
+    pub(super) is_upgraded: bool,
 }
 
 impl Tagged for Inquiry {
@@ -88,7 +92,8 @@ impl Protocol {
         } else if let Some(report) = extensions.get::<Report>().filter(|report| report.term == term)
             && let Some(peer) = self.leadership_mut().and_then(|leadership| leadership.peers.get_mut(&from))
         {
-            peer.report = Some(Box::new(report));
+            peer.report =
+                Some(Box::new(Report { is_upgraded: extensions.contains(tag::UPGRADED), ..report }));
             // The followers need not wait for this leader to apply what another node has applied.
             self.commit_to(progress.as_ref().map_or(LogIndex(0), |it| it.applied.min(self.commit_index)));
         } else {
@@ -145,6 +150,7 @@ impl Protocol {
         let mut extensions = self.known_bounds();
         extensions.set(Some(value));
         extensions.set(self.config.skips_panics().then_some(&progress));
+        extensions.set(self.receipts.is_in_node.then_some(&Upgraded));
         self.effects.push(Effect::Send { to, message: Message::Extension(extensions) });
     }
 
@@ -158,6 +164,7 @@ impl Protocol {
             applicable: self.last_applicable(),
             touched: self.last_touched(),
             releases: Releases::new(),
+            is_upgraded: true,
             failure: self.halt().map(|(failure, _)| failure.clone()),
         }
     }
@@ -167,7 +174,11 @@ impl Protocol {
         let Some(leadership) = self.leadership().filter(|it| it.is_heartbeat_due) else { return };
         let is_waiting = self.is_leader_waiting();
         let is_due = |peer: &Progress| is_waiting || peer.report.is_none() || peer.has_failed();
-        let asks = |peer: &Progress| has_failure || (self.config.skips_panics() && is_due(peer));
+        let asks = |peer: &Progress| {
+            has_failure
+                || (self.config.skips_panics() && is_due(peer))
+                || (peer.report.is_none() && self.lacks_upgrade_record())
+        };
         let peers = leadership.peers.iter().filter(|(node, peer)| asks(peer) && self.is_in_contact(**node));
         for to in Vec::from_iter(peers.map(|(node, _)| *node)) {
             self.send_about_failures(to, &Inquiry { term: self.term(), releases: Releases::new() });

@@ -52,6 +52,7 @@ impl Protocol {
         let FirstSnapshot::AwaitsCommand(part, needs_creation) = self.first_snapshot else { return None };
         for (position, entry) in entries.iter().enumerate() {
             if let Payload::Command(command) = &entry.payload
+                && !self.is_receipt(entry)
                 && (self.snapshots.latest.is_some() || !needs_creation(command))
             {
                 self.first_snapshot = FirstSnapshot::Due(self.now.after(self.config.request_timeout / 4));

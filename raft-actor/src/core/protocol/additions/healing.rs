@@ -63,7 +63,7 @@ impl Protocol {
 
     /// Returns the entry that the state machine needs next, if it is unreadable.
     pub(super) fn unreadable_next(&self) -> Option<LogIndex> {
-        self.snapshots.damage.unreadable.keys().copied().find(|it| it.previous() == self.dispatched_index)
+        self.snapshots.damage.unreadable.keys().copied().find(|it| *it == self.next_to_read())
     }
 
     /// Returns whether a snapshot of this node or of a peer can replace an entry. If not, a node that needs

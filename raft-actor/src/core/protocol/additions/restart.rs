@@ -16,6 +16,7 @@ pub(crate) enum Obstacle {
     LostEntries,
     OlderBuild,
     FailedCommand,
+    NoReceipt,
 }
 
 /// The proof that the cluster has lost a committed entry.
@@ -55,6 +56,7 @@ impl Protocol {
         self.applied_index < last.index
             && self.applied_index < self.last_applicable()
             && self.is_committed(last)
+            && !self.lacks_receipt()
     }
 
     /// Returns why the node can't return to the entry that it had applied before its restart. A state with an
@@ -72,6 +74,8 @@ impl Protocol {
             Some(if self.lacks_record { Obstacle::NoRecord } else { Obstacle::LostEntries })
         } else if self.last_undisputed() < last.index {
             Some(Obstacle::FailedCommand)
+        } else if self.lacks_receipt() {
+            Some(Obstacle::NoReceipt)
         } else {
             (self.last_applicable() < last.index).then_some(Obstacle::OlderBuild)
         }

@@ -117,6 +117,11 @@ impl Protocol {
         if failure.entry.index != index {
             return Err(format!("the group waits at index {}, and not at {index}", failure.entry.index));
         }
+        if self.mismatch().is_some() {
+            return Err(format!(
+                "another build has applied the entry at index {index}, and recorded its result"
+            ));
+        }
         if failure.command.is_none() {
             return Err(format!("no command has caused the failure at index {index}; start a fixed build"));
         }

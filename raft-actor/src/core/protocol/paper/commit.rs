@@ -78,11 +78,13 @@ impl Protocol {
             && !self.failures.is_rebuilding
             && !self.awaits_first_snapshot()
             && self.applying.has_room(&self.config)
+            && !self.awaits_receipt()
         {
             let (first, bytes_max) = (self.dispatched_index.next(), self.config.append_bytes_max);
             let Some(entries) = self.read_log(LogReader::Applier, first, last, bytes_max) else { return };
             // A hold can have arrived while the disk was reading.
             let entries = entries.slice(0, entries.len().min((last.0 - self.dispatched_index.0) as usize));
+            let entries = entries.slice(0, self.count_before_held(&entries));
             match self.count_before_first_snapshot(&entries) {
                 Some(count) => {
                     self.dispatch(entries.slice(0, count));

@@ -225,6 +225,7 @@ impl Protocol {
             reads: LeaderReads::default(),
             transfer: None,
             change: None,
+            recording: None,
         }));
         self.elections.timeouts_to_skip = None;
         self.applying.missed = self.applying.missed.min(first.previous());

@@ -210,7 +210,7 @@ impl Log {
 
     /// Uses the membership in a snapshot if the log contains none.
     pub(super) fn set_base(&mut self, snapshot: &SnapshotMeta) {
-        self.base = (snapshot.membership_log_id, (*snapshot.membership).clone());
+        self.base = (snapshot.membership_log_id, (*snapshot.membership).clone().with_announcement(None));
         self.cache.removed_time = self.cache.removed_time.max(snapshot.time);
         self.find_decisions();
     }

@@ -17,6 +17,8 @@ pub(super) enum Amendment {
     /// Forgets the incarnation and the progress of a member that has [lost its disk](super::lost_disks).
     ForgetDisk(NodeId),
     Version(u32),
+    /// Records that all members can read [receipts](super::receipts).
+    Upgraded,
     Decision(Decision),
     EndFirstLayout,
 }
@@ -44,6 +46,7 @@ impl Protocol {
                 next
             }
             Amendment::Version(version) if version > now.version() => now.clone().with_version(version),
+            Amendment::Upgraded => now.clone().with_upgrade(true),
             Amendment::Decision(decision) => now.clone().with_decision(Some(&decision)),
             // The condition of its kind does not hold.
             _ => return Err(ChangeError::NotReady),

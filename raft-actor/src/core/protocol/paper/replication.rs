@@ -25,6 +25,7 @@ impl Protocol {
             self.effects.push(Effect::ProposalRefused { leader, commands });
             return;
         }
+        self.precede_with_receipt();
         let first = LogId::new(self.term(), self.log.last().index.next());
         let (count, time) = (commands.len() as u64, self.cluster_time());
         let entries = commands.into_iter().zip(first.index.0..).map(|(command, index)| {
@@ -58,7 +59,7 @@ impl Protocol {
     }
 
     /// Raft §5.3: a leader only ever appends to its log.
-    fn append(&mut self, entries: Entries) {
+    pub(super) fn append(&mut self, entries: Entries) {
         self.log.append(entries);
         self.expect_heartbeat();
     }

@@ -121,10 +121,11 @@ impl Protocol {
     }
 
     /// A snapshot waits for the end of the first layout. Its membership would announce that layout, but the
-    /// state machine writes today's.
+    /// state machine writes today's. After a mismatch, the recording build must still be able to start.
     pub(super) fn can_take_snapshot(&self) -> bool {
         self.snapshots.can_take()
             && self.skip.is_none()
+            && self.failures.mismatch.is_none()
             && !self.log.is_first_layout_after(self.applied_index)
     }
 

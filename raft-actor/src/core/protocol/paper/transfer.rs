@@ -100,6 +100,7 @@ impl Protocol {
         // If the state machine is slow, don't wait for it longer than half of the time for the transfer.
         let wait_max = self.config.election_timeout_max / 2;
         let to_apply = if is_planned { last } else { self.commit_index.min(self.log.flushed()) };
+        let to_apply = to_apply.max(self.last_to_record());
         let has_answered = self.applied_index >= to_apply || !self.can_serve();
         // The successor would begin the same command anew, and its clients would get no response.
         let is_applying = is_planned && self.is_applying_first() && !self.applying.is_housekeeping;
