@@ -1,7 +1,7 @@
 //! Replicas compare digests of their states. They must find a difference, and raise no false alarm.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap, HashSet, LinkedList, VecDeque},
     io,
     sync::{
         Arc,
@@ -28,7 +28,7 @@ use serde_json::json;
 
 use crate::support::{Sum, simulate_on_one_machine};
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 enum Command {
     Insert(u64),
     /// Removes the first key in the order of the `HashMap`.
@@ -38,12 +38,12 @@ enum Command {
     ClearLocal,
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Flags {
     map: HashMap<u64, HashSet<u64>>,
     stored: u64,
     #[serde(skip)]
-    local: u64,
+    local: raft_actor::Transient<u64>,
 }
 
 impl StateMachine for Flags {
@@ -54,7 +54,7 @@ impl StateMachine for Flags {
         match command {
             Command::Insert(number) => drop(self.map.entry(number % 100).or_default().insert(number)),
             Command::RemoveAny => drop(self.map.keys().next().copied().and_then(|key| self.map.remove(&key))),
-            Command::StoreLocal => self.stored = self.local,
+            Command::StoreLocal => self.stored = *self.local,
             Command::ClearLocal => self.stored = 0,
         }
     }
@@ -65,7 +65,7 @@ fn machines(locals: &'static [u64]) -> impl Fn() -> SerdeMachine<Flags> + Send +
     let count = AtomicU64::new(0);
     move || {
         let local = locals[count.fetch_add(1, Ordering::Relaxed) as usize % locals.len()];
-        SerdeMachine::new(Flags { local, ..Flags::default() })
+        SerdeMachine::new(Flags { local: raft_actor::Transient(local), ..Flags::default() })
     }
 }
 
@@ -126,6 +126,26 @@ fn a_busy_cluster_names_the_odd_replica_until_the_states_are_equal_again() {
 }
 
 #[test]
+fn a_diverged_replica_takes_no_snapshot_at_its_stop() {
+    for order in [[2, 1, 3], [1, 3, 2]] {
+        simulate_on_one_machine(1, async |runtime| {
+            let machine = machines(&[7, 8, 7]);
+            let cluster =
+                Cluster::start(runtime, 3, config(4), move || Sessions::new(machine())).await.unwrap();
+            let leader = cluster.node(cluster.leader().await);
+            leader.write(SessionCommand::WithoutSession(Command::Insert(1))).await.unwrap();
+            cluster.sleep(Duration::from_secs(1)).await;
+            leader.write(SessionCommand::WithoutSession(Command::StoreLocal)).await.unwrap();
+            cluster.sleep(Duration::from_secs(3)).await;
+            for id in order.map(NodeId) {
+                cluster.node(id).shutdown().await;
+                assert_eq!(cluster.snapshots(id).all().len(), if id.0 == 2 { 1 } else { 2 }, "node {id}");
+            }
+        });
+    }
+}
+
+#[test]
 fn an_idle_cluster_finds_a_dependence_on_the_order_of_a_hash_map() {
     simulate_on_one_machine(1, async |runtime| {
         let cluster = Cluster::start(runtime, 3, Config::default(), machines(&[0])).await.unwrap();
@@ -181,7 +201,7 @@ fn a_restarted_node_digests_only_the_newest_interval_of_its_log() {
 }
 
 /// A release whose state has `Extra` under `flatten`.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Counter<Extra> {
     count: u64,
     #[serde(flatten)]
@@ -306,12 +326,58 @@ fn different_values_have_different_digests() {
         for b in 0..40 {
             hashes.extend([hash((a, b)), hash(Shape::Pair(a, b)), hash(Shape::Named { a, b })]);
             hashes.extend([hash(BTreeMap::from([(a, b)])), hash(BTreeMap::from([(100, a), (101, b)]))]);
-            hashes.extend((a <= b).then(|| hash(vec![a, b])));
+            hashes.push(hash(vec![a, b]));
         }
     }
     assert_eq!(HashSet::<&u64>::from_iter(&hashes).len(), hashes.len());
     assert_eq!(hash(f64::NAN), hash(-f64::NAN));
-    assert_eq!(hash(vec![1, 2, 3]), hash(vec![3, 1, 2]));
+}
+
+/// Defines a sequence that serializes its items one by one, as those of other crates do.
+macro_rules! by_hand {
+    ($name:ident) => {
+        struct $name([u8; 3]);
+
+        impl Serialize for $name {
+            fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                use serde::ser::SerializeSeq;
+                let mut items = serializer.serialize_seq(Some(3))?;
+                self.0.iter().try_for_each(|item| items.serialize_element(item))?;
+                items.end()
+            }
+        }
+    };
+}
+
+#[test]
+fn a_digest_sees_the_order_of_a_list() {
+    by_hand!(SmallVec);
+    let [first, second] = [[1, 2, 3], [3, 1, 2]].map(|items| {
+        let of_std = [hash(Vec::from(items)), hash(VecDeque::from(items)), hash(LinkedList::from(items))];
+        [&of_std[..], &[hash(json!({ "items": items })), hash(SmallVec(items))]].concat()
+    });
+    assert!(first.iter().zip(&second).all(|(first, second)| first != second), "{first:?} {second:?}");
+}
+
+#[test]
+fn a_digest_ignores_the_order_of_a_set() {
+    by_hand!(Set);
+    #[derive(PartialEq, Serialize)]
+    enum Kind {
+        Tagged { tags: HashSet<u8> },
+    }
+    #[derive(PartialEq, Serialize)]
+    struct Flattened {
+        #[serde(flatten)]
+        kind: Kind,
+    }
+    let [first, second] = [[1, 2, 3], [3, 2, 1]].map(|items| {
+        let (tags, map) = (HashSet::<u8>::from_iter(0..99), HashMap::<u8, u8>::from_iter((0..99).zip(1..)));
+        let maps = [hash(&map), hash(Vec::from_iter(&map))];
+        let sets = [hash(&tags), hash(Flattened { kind: Kind::Tagged { tags } }), hash(Set(items))];
+        (maps, sets, hash(BinaryHeap::from(items)))
+    });
+    assert_eq!(first, second);
 }
 
 #[test]
@@ -332,7 +398,11 @@ fn a_very_deep_state_is_an_error_instead_of_a_stack_overflow() {
 fn a_schema_makes_digests_comparable_across_builds_and_releases() {
     let of = Digest::of(&json!({"a": [1, -2, 0.5], "text": "more than eight bytes", "b": null}));
     let value = of.with_schema(3).compute().unwrap();
-    assert_eq!((value.schema, value.hash), (3, 0xd918_9969_4098_61eb));
+    assert_eq!(
+        (value.schema, value.hash),
+        (0x1_0000_0003, 0xf136_2b6d_3d69_24f6),
+        "release 0.1.6 has the schema 3"
+    );
     let bytes = Digest::of_bytes(|writer| writer.write_all(b"123456789")).compute().unwrap();
     assert_eq!(bytes.hash, 0xae8b_1486_0a79_9888, "the check value of CRC-64/NVME");
 }
@@ -376,7 +446,7 @@ fn the_simulator_finds_a_difference_that_no_client_reads() {
 /// Has the default encoding, which does not support `flatten`.
 struct Careless<const HAS_READABLE_SNAPSHOTS: bool>;
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Flattened {
     #[serde(flatten)]
     fields: BTreeMap<String, u64>,

@@ -16,6 +16,9 @@ pub use self::request::{request_fingerprint, request_hash};
 use super::StateMachineError;
 use crate::status::DigestValue;
 
+/// The upper half of an application's schema. Release 0.1.6 has 0, and ignores the order of lists.
+const HASH_VERSION: u64 = 1 << 32;
+
 /// A hash of the state, or the work that computes it. See
 /// [`StateMachine::digest`](super::StateMachine::digest).
 ///
@@ -38,9 +41,9 @@ pub struct Digest(Box<dyn FnOnce() -> Result<DigestValue, StateMachineError> + S
 impl Digest {
     /// Hashes a value immediately.
     ///
-    /// The order of maps and sequences does not count, because serde presents a `HashSet` like a `Vec`. So
-    /// this digest can't see that two lists have the same elements in another order. It does not see fields
-    /// with `#[serde(skip)]` either.
+    /// The order of a `Vec`, `VecDeque` or `LinkedList` counts, and that of a list from another crate whose
+    /// name ends with `Vec` or `Vector`. That of any other collection does not. If your `Serialize` clones
+    /// the items of a set into a list, sort them. The digest does not see fields with `#[serde(skip)]`.
     pub fn of<T: Serialize + ?Sized>(state: &T) -> Digest {
         let (schema, hash) = (build_of::<T>(), hash_of(state));
         Digest(Box::new(move || Ok(DigestValue { schema, hash: hash? })))
@@ -67,9 +70,10 @@ impl Digest {
 
     /// Lets all executables with this number compare their digests, for example on different CPU
     /// architectures, or during a rolling upgrade. Change the number whenever the same state gets another
-    /// digest, as it does with a new field.
+    /// digest, as it does with a new field. Releases of this crate that hash differently are not compared.
     pub fn with_schema(self, schema: u32) -> Digest {
-        Digest(Box::new(move || Ok(DigestValue { schema: schema.into(), ..self.compute()? })))
+        let schema = HASH_VERSION | u64::from(schema);
+        Digest(Box::new(move || Ok(DigestValue { schema, ..self.compute()? })))
     }
 
     /// Adds the digests of further parts of the state. The result has the schema of the last one.

@@ -1,9 +1,11 @@
-//! Hashes a serde value. The result is the same on every platform, and ignores the order of maps and
-//! sequences. Nodes compare it across releases, so it must never change. It does not resist attackers.
+//! Hashes a serde value. The result is the same on every platform, and ignores the order of maps and sets. It
+//! does not resist attackers. The hash of a request is stored, so it must never change. Another hash of a
+//! state needs another `HASH_VERSION`.
 
 use std::{
     any::type_name,
-    collections::{btree_set, hash_map, hash_set},
+    collections::{btree_set, hash_map, hash_set, linked_list, vec_deque},
+    slice,
 };
 
 use serde::{
@@ -17,13 +19,14 @@ use crate::state_machine::budget::spend;
 /// What each value counts towards the size of the state, in addition to its text or bytes.
 const VALUE_BYTES: usize = 4;
 
+/// The order of a sequence counts only if it is known to be a list, because a false alarm would never end.
 pub(super) fn hash_of<T: Serialize + ?Sized>(value: &T) -> Result<u64, Error> {
-    Hasher { depth: 0, is_request: false, omits_empty: false }.nested(value)
+    Hasher { depth: 0, is_request: false, omits_empty: false, type_name: "" }.nested(value)
 }
 
 /// The order of a list counts, but not that of a set or a hash map.
 pub(super) fn hash_of_request<T: Serialize + ?Sized>(value: &T, omits_empty: bool) -> Result<u64, Error> {
-    Hasher { depth: 0, is_request: true, omits_empty }.nested(value)
+    Hasher { depth: 0, is_request: true, omits_empty, type_name: "" }.nested(value)
 }
 
 /// Returns whether a field is `None`, zero or empty. Its type does not count, because that can change.
@@ -50,6 +53,20 @@ fn is_unordered(iterator: &str) -> bool {
     let is_in = |module: &str| source.split("::").any(|it| it.trim_start_matches("hash_") == module);
     // The keys of a `BTreeMap` can order a list of its values.
     is_in("set") || is_in("map") && !is_in("btree")
+}
+
+/// Returns whether an iterator visits a list of the standard library. A temporary list can have the order of
+/// a set. Its items are references, or what serde buffers for `flatten`.
+fn is_list<I: Iterator>() -> bool {
+    let lists = [
+        type_name::<slice::Iter<'_, ()>>(),
+        type_name::<vec_deque::Iter<'_, ()>>(),
+        type_name::<linked_list::Iter<'_, ()>>(),
+    ];
+    let item = type_name::<I::Item>().strip_prefix('&').unwrap_or_default();
+    lists.iter().filter_map(|list| list.strip_suffix("()>")).any(|list| type_name::<I>().starts_with(list))
+        && !item.contains('&')
+        && !item.starts_with("serde::")
 }
 
 /// Adds a word to a hash, with the finalizer of SplitMix64. The order of the arguments counts.
@@ -100,6 +117,8 @@ struct Hasher {
     depth: u32,
     is_request: bool,
     omits_empty: bool,
+    /// The type of the value.
+    type_name: &'static str,
 }
 
 impl Hasher {
@@ -108,11 +127,11 @@ impl Hasher {
             return Err(Error::custom(format!("the state is nested more than {DEPTH_MAX} levels deep")));
         }
         spend(VALUE_BYTES)?;
-        value.serialize(Hasher { depth: self.depth + 1, ..self })
+        value.serialize(Hasher { depth: self.depth + 1, type_name: type_name::<T>(), ..self })
     }
 
     fn parts(self, seed: u64) -> Parts {
-        Parts { hasher: self, seed, sum: 0, key: 0, is_ordered: self.is_request }
+        Parts { hasher: self, seed, sum: 0, key: 0, is_ordered: false }
     }
 }
 
@@ -209,12 +228,18 @@ impl Serializer for Hasher {
         Ok(mix(hash_of_variant(variant), self.nested(value)?))
     }
 
+    /// Other crates use this for lists such as `SmallVec` and `Vector`, but also for their sets.
     fn serialize_seq(self, _: Option<usize>) -> Result<Parts, Error> {
-        Ok(self.parts(SEQUENCE))
+        let is_vector = |name: &str| name.ends_with("Vec") || name.ends_with("Vector");
+        let is_ordered = self.is_request || self.type_name.split('<').next().is_some_and(is_vector);
+        Ok(Parts { is_ordered, ..self.parts(SEQUENCE) })
     }
 
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, items: I) -> Result<u64, Error> {
-        let is_ordered = self.is_request && !is_unordered(type_name::<I::IntoIter>());
+        let is_ordered = match self.is_request {
+            true => !is_unordered(type_name::<I::IntoIter>()),
+            false => is_list::<I::IntoIter>(),
+        };
         let mut parts = Parts { is_ordered, ..self.parts(SEQUENCE) };
         items.into_iter().try_for_each(|item| ser::SerializeSeq::serialize_element(&mut parts, &item))?;
         ser::SerializeSeq::end(parts)
@@ -263,7 +288,7 @@ impl Serializer for Hasher {
 }
 
 /// Sums the hashes of the parts of a value, so that their order does not count. Each part is hashed with its
-/// key: the key of a map, the name of a field, the position in a tuple, or 0 in a sequence.
+/// key: the key of a map, the name of a field, the position in a tuple or a list, or 0 in a set.
 struct Parts {
     hasher: Hasher,
     seed: u64,

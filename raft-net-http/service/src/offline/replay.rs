@@ -4,6 +4,7 @@ mod archive;
 mod comparison;
 
 use std::{
+    collections::BTreeSet,
     io::{self, Write},
     path::{Path, PathBuf},
 };
@@ -11,7 +12,12 @@ use std::{
 use raft_actor::{
     ClusterId, GroupId, LogId, LogIndex, Membership, NodeId, StateMachineError,
     entry::{Entry, LogState, Payload, SnapshotMeta},
-    internal::offline::{ReplayFailure, Replayed, Replayer, Token, Tokens, contains_skipped, without_mark},
+    internal::{
+        build_id,
+        offline::{
+            ReplayFailure, Replayed, Replayer, Token, Tokens, contains_skipped, kept_snapshot, without_mark,
+        },
+    },
     shards::MAP_GROUP,
 };
 use raft_net_http::internal::{Archive, parse_time};
@@ -21,7 +27,7 @@ use tokio::runtime;
 use self::comparison::Comparison;
 use super::{
     Result,
-    backups::{self, Content, FORMAT, Head, Source, saved},
+    backups::{self, Content, Head, Source, saved},
     files::{Input, Output, Progress},
     is_output_redirected,
     lines::{Lines, pack, shown},
@@ -51,9 +57,12 @@ pub(super) struct Options {
     /// Write the state at that point to this new backup. With the log archive, the default is its end
     #[arg(long, value_name = "BACKUP")]
     out: Option<PathBuf>,
-    /// Write that backup although another build has applied the archived commands
+    /// Write that backup although another build has applied commands whose effects this one can't check
     #[arg(long, requires = "out")]
     other_build: bool,
+    /// Let this build, named by its id, change acknowledged results, as the setting `accept_build` does
+    #[arg(long, value_name = "ID")]
+    accept_build: Option<String>,
     /// Apply the log with the version of this build in force
     #[arg(long, conflicts_with = "out")]
     new_version: bool,
@@ -64,6 +73,9 @@ pub(super) struct Options {
 }
 
 pub(super) fn run(mut program: Program, options: &Options, out: &mut dyn Write) -> Result<String> {
+    if options.accept_build.as_ref().is_some_and(|it| !it.eq_ignore_ascii_case(&build_id())) {
+        return Err(format!("--accept-build names another build than this one, {}", build_id()).into());
+    }
     let is_archive: bool = Archive::is_at(&options.source);
     let has_range = options.from.is_some() || options.until.is_some() || options.out.is_some();
     if !is_archive && options.until_time.is_some() {
@@ -169,7 +181,7 @@ impl Replay<'_> {
         let committed = if committed.0 == 0 { end } else { end.min(committed.max(start.index)) };
         let last = self.options.until.map_or(Ok(end), |until| last_before(until, start.index, committed))?;
         log.memberships.iter().for_each(|(_, membership)| replayer.follow(membership));
-        let commands = self.apply(&mut replayer, &mut stored, last).await?;
+        let commands = self.apply(&mut replayer, &mut stored, last, end).await?;
         self.commands += commands;
         let view = replayer.snapshot()?;
         if let (Some(output), Some(path)) = (self.output.take(), &self.options.out) {
@@ -238,7 +250,8 @@ impl Replay<'_> {
             let first = [Entry::new(log.purged(), Payload::Membership(members))];
             replayer.apply(&first, 0, &mut drop).map_err(explain)?;
         } else if let Some(snapshot) = full.filter(|_| !is_whole) {
-            restore(&mut replayer, stored, snapshot).await?;
+            let kept: Option<SnapshotMeta> = kept_beside(snapshot, stored, log).await;
+            restore(&mut replayer, stored, kept.as_ref().unwrap_or(snapshot)).await?;
         } else if replayer.contained().last.index < log.purged().index {
             return Err(
                 "the directory has no state from which its log continues; pass a backup with --from".into()
@@ -283,24 +296,60 @@ impl Replay<'_> {
         Ok(replayer.snapshot()?.map_or(Ok(()), |view| view(&mut io::sink()))?)
     }
 
-    /// Returns the number of commands.
+    /// Returns the version that must be in force at least.
+    fn prepare(&self, replayer: &mut Replayer) -> u32 {
+        let Options { new_version, against, accept_build, .. } = self.options;
+        // The first option changes results on purpose, and the second must list all differences.
+        if !new_version && against.is_none() && accept_build.is_none() {
+            replayer.check_results();
+        }
+        if *new_version { self.version } else { 0 }
+    }
+
+    /// Fails if the backup could contain other results than the nodes had. Without one, returns a warning.
+    /// `uploaders` are the builds that have archived the entries.
+    fn check_builds(&self, replayer: &Replayer, uploaders: &BTreeSet<String>) -> Result<Option<String>> {
+        let (own, mut others) = (build_id(), uploaders.clone());
+        others.extend(replayer.builds());
+        others.remove(&own);
+        if others.is_empty() || replayer.is_verified() {
+            return Ok(None);
+        }
+        let problem = format!(
+            "the nodes have applied these entries with the build {}, and this one, {own}, can give them \
+             other results",
+            Vec::from_iter(others).join(", ")
+        );
+        if self.output.is_some() && !self.options.other_build && self.options.accept_build.is_none() {
+            return Err(format!("{problem}; if it has the same rules, add --other-build").into());
+        }
+        Ok(self.comparison.is_none().then_some(problem))
+    }
+
+    /// Returns the number of commands. The log continues through `end`.
     async fn apply(
         &mut self,
         replayer: &mut Replayer,
         stored: &mut StoppedGroup,
         last: LogIndex,
+        end: LogIndex,
     ) -> Result<u64> {
         let mut progress = Progress::new("replaying", is_output_redirected());
         let (first, mut commands) = (replayer.contained().last.index, 0);
-        let version = if self.options.new_version { self.version } else { 0 };
+        let version: u32 = self.prepare(replayer);
         while replayer.contained().last.index < last {
             let next = replayer.contained().last.index.next();
             progress.show(next.0 - first.0, last.0 - first.0);
             let (entries, mut applied) = (stored.log.read(next, last, READ_BYTES).await?, Vec::new());
+            replayer.look_ahead(&entries);
+            while let Some(searched) = replayer.awaits_receipt(&entries).filter(|it| *it < end) {
+                replayer.look_ahead(&stored.log.read(searched.next(), end, READ_BYTES).await?);
+            }
             let result = replayer.apply(&entries, version, &mut |command| applied.push(command));
             commands += applied.len() as u64;
             applied.into_iter().try_for_each(|command| self.print(stored.group, None, command))?;
             result.map_err(explain)?;
+            self.check_builds(replayer, &BTreeSet::new())?;
         }
         Ok(commands)
     }
@@ -313,7 +362,8 @@ impl Replay<'_> {
         match &mut self.comparison {
             Some(comparison) => comparison.compare_digest(group, &digest),
             None => self.lines.write(
-                &[("group", &pack(&group)[..]), ("digest", &digest)][usize::from(group.is_none())..],
+                &[("group", &pack(&group)[..]), ("digest", &digest), ("digest_version", &pack(&2))]
+                    [usize::from(group.is_none())..],
             )?,
         }
         Ok(())
@@ -362,9 +412,7 @@ impl Replay<'_> {
         if contained.membership.is_first_layout() {
             return Err("that entry is from release 0.1.0; choose a later one".into());
         }
-        let (LogId { term, index }, version) = (contained.last, contained.membership.version());
-        let (form, time) = (self.form, contained.time);
-        Ok(Head { format: FORMAT, form, cluster, term, index, time, version, shards: None })
+        Ok(Head::of(cluster, contained, self.form, None))
     }
 }
 
@@ -388,6 +436,16 @@ async fn is_of_log(
     let shares_disk: bool = ours.is_empty() || theirs.is_empty() || ours.iter().any(|it| theirs.contains(it));
     // A backup from before the log gets a more helpful error.
     Ok(has_same_time && (shares_disk || !log.terms.contains(backup.last)))
+}
+
+/// Returns the snapshot that a clean stop has kept, if its file is still there.
+async fn kept_beside(
+    newest: &SnapshotMeta,
+    stored: &mut StoppedGroup,
+    log: &LogState,
+) -> Option<SnapshotMeta> {
+    let kept: SnapshotMeta = kept_snapshot(&stored.log.last_handover().await, newest, log)?;
+    stored.snapshots.as_ref()?.open(kept.id).await.ok().map(|_| kept)
 }
 
 fn has_database(data: &Path) -> bool {

@@ -9,19 +9,14 @@ fn split(parts: u64) -> Command {
     Command::Split { lot: "vase".to_owned(), parts }
 }
 
-/// Writes the directory `data` and the backup `early`. Returns the index of the second bid.
-async fn record<S: 'static, M: Auction>(
-    folder: &Folder,
-    builder: ServiceBuilder<S, M>,
-    compacts: bool,
-) -> u64 {
-    let raft = folder.start(builder, "data", &[("trailing_entries", "4")]).await;
+/// Writes the directory `data` and the backup `early`.
+async fn record<S: 'static, M: Auction>(folder: &Folder, builder: ServiceBuilder<S, M>, compacts: bool) {
+    let raft = folder.start(builder, "data", &[("trailing_entries", "6")]).await;
     for command in [open("clock", LONG), open("lamp", LONG), open("vase", LONG), bid("vase", "a", 100)] {
         raft.write(command).await.unwrap();
     }
     folder.save(&raft, "early").await;
     write_as(&raft, 1, bid("vase", "mistake", 900)).await;
-    let mistake = raft.node().status().await.last_log_id.index.0;
     if compacts {
         raft.node().snapshot().await.unwrap();
     }
@@ -29,7 +24,11 @@ async fn record<S: 'static, M: Auction>(
     let _ = raft.write(split(0)).await;
     raft.write(split(9)).await.unwrap();
     raft.node().shutdown().await;
-    mistake
+}
+
+/// Receipts lie between the commands, so only the output shows their indexes.
+fn index_of(lines: &str, position: usize) -> u64 {
+    values(lines)[position]["index"].as_u64().unwrap()
 }
 
 fn outputs(lines: &str) -> Value {
@@ -46,26 +45,35 @@ async fn finds_the_bug<S: 'static, M: Auction, P: Program>(
     begins_at_snapshot: bool,
 ) {
     let folder = Folder::new();
-    let (mistake, data) = (record(&folder, good(), false).await, folder.path("data"));
+    record(&folder, good(), false).await;
+    let data = folder.path("data");
     let before = files(Path::new(&data));
     let lines = good().run(&["replay", &data]).unwrap();
     assert_eq!(outputs(&lines), json!([null, null, null, null, "a", "300", null, "100"]));
+    let mistake = index_of(&lines, 4);
     assert_eq!(
         values(&lines)[4],
         json!({ "index": mistake, "command": bid("vase", "mistake", 900), "output": "a" })
     );
 
     let mut out = Vec::new();
-    let failure =
-        [&format!("index {}", mistake + 2), r#"{"Split":{"lot":"vase","parts":0}}"#, "divide by zero"];
+    let failure = [
+        &format!("index {}", index_of(&lines, 6)),
+        r#"{"Split":{"lot":"vase","parts":0}}"#,
+        "divide by zero",
+    ];
     assert_refused(bad().run_with(&["replay", &data], &mut out), &failure);
     assert_eq!(values(str::from_utf8(&out).unwrap()), values(&lines)[..6]);
 
     let until = |index: u64| {
         good().run(&["replay", &data, "--until", &index.to_string(), "--out", &folder.path("undo")])
     };
-    assert_refused(until(mistake + 5), &[&format!("at most {}", mistake + 4)]);
-    let earliest = if begins_at_snapshot { values(&lines)[0]["index"].as_u64().unwrap() } else { 2 };
+    let refusal = until(mistake + 99).unwrap_err();
+    let limit: u64 = refusal.split("at most ").nth(1).unwrap().split(',').next().unwrap().parse().unwrap();
+    // The last receipt follows the last command, and the stop can log its time.
+    assert!((2..=3).contains(&(limit - index_of(&lines, 7))), "{refusal}");
+    assert_refused(until(limit + 1), &["at most"]);
+    let earliest = if begins_at_snapshot { index_of(&lines, 0) } else { 2 };
     assert_refused(until(0), &[&format!("at least {earliest};")]);
     until(mistake).unwrap();
     assert!(files(Path::new(&data)) == before);
@@ -86,14 +94,15 @@ async fn a_replay_names_the_first_failing_command_and_undoes_a_mistake() {
 
 async fn begins_at_the_oldest_state<S: 'static, M: Auction>(good: fn() -> ServiceBuilder<S, M>, left: usize) {
     let folder = Folder::new();
-    let (mistake, data, mut out) = (record(&folder, good(), true).await, folder.path("data"), Vec::new());
+    record(&folder, good(), true).await;
+    let (data, mut out) = (folder.path("data"), Vec::new());
     let result = good().run_with(&["replay", &data], &mut out);
     assert_eq!(result.is_ok(), left > 0, "a replay without a command must not pass");
     let (Ok(summary) | Err(summary)) = result;
     assert!(summary.contains(&format!("applied {left} commands")) && summary.contains("--from"), "{summary}");
-    let until = ["replay", &data, "--until", &mistake.to_string(), "--out", &folder.path("undo")];
-    assert_refused(good().run(&until), &["at least", "--from"]);
     let lines = good().run(&["replay", &data, "--from", &folder.path("early")]).unwrap();
+    let until = ["replay", &data, "--until", &index_of(&lines, 0).to_string(), "--out", &folder.path("undo")];
+    assert_refused(good().run(&until), &["at least", "--from"]);
     assert_eq!(outputs(&lines), json!(["a", "300", null, "100"]));
     assert_eq!(values(&lines).last(), values(str::from_utf8(&out).unwrap()).last(), "the digests are equal");
     good().run(&[&until[..], &["--from", &folder.path("early")]].concat()).unwrap();
@@ -107,6 +116,18 @@ async fn after_a_compaction_a_replay_begins_with_the_snapshot_the_database_or_a_
 }
 
 #[tokio::test]
+async fn a_replay_of_a_directory_finds_a_receipt_after_its_last_entry() {
+    let folder = Folder::new();
+    record(&folder, house::<u64>(), false).await;
+    let (data, out) = (folder.path("data"), folder.path("out"));
+    let changed = index_of(&house::<u64>().run(&["replay", &data]).unwrap(), 5);
+    let until =
+        |index: u64| house::<Fee>().run(&["replay", &data, "--until", &index.to_string(), "--out", &out]);
+    assert_refused(until(changed + 1), &[&format!("index {changed}, "), "another result than build"]);
+    until(changed).unwrap();
+}
+
+#[tokio::test]
 async fn a_replay_skips_what_the_cluster_has_skipped() {
     let folder = Folder::new();
     record(&folder, house::<Buggy>(), false).await;
@@ -117,7 +138,7 @@ async fn a_replay_skips_what_the_cluster_has_skipped() {
 }
 
 /// Its output shows the version in force, but not what `STEP` does to the second field.
-#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(PartialEq, serde::Serialize, serde::Deserialize)]
 struct Versioned<const STEP: u8>(u32, u8);
 
 impl<const STEP: u8> raft_service::StateMachine for Versioned<STEP> {
@@ -135,7 +156,7 @@ impl<const STEP: u8> raft_service::StateMachine for Versioned<STEP> {
 }
 
 /// It can read the snapshots of [`Versioned`].
-#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(PartialEq, serde::Serialize, serde::Deserialize)]
 struct OtherCommands(u32, u8);
 
 impl raft_service::StateMachine for OtherCommands {
@@ -234,7 +255,7 @@ async fn a_young_store_is_replayed_without_its_first_entry() {
 }
 
 /// Returns its command as a list and as a set. Build 2 has added fields, and build 3 reverses the list.
-#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(PartialEq, serde::Serialize, serde::Deserialize)]
 struct Echo<O, const BUILD: u8>(std::marker::PhantomData<O>);
 
 type Sets = (Vec<u8>, std::collections::HashSet<u8>, f64);
@@ -285,6 +306,13 @@ async fn a_rehearsal_shows_only_real_differences() {
     assert_refused(result, &["1 of 2 commands"]);
     let [line] = &values(str::from_utf8(&out).unwrap())[..] else { panic!("{out:?}") };
     assert_eq!([&line["output"]["items"][0][0], &line["before"]["output"]["items"][0][0]], [29, 0]);
+    let earlier = fs::read_to_string(&file).unwrap();
+    assert!(earlier.contains(r#""digest_version":2"#), "{earlier}");
+    for (version, expected) in [(r#","digest_version":2"#, "states differ"), ("", "were not compared")] {
+        fs::write(&file, format!("{earlier}{{\"digest\":\"0\"{version}}}\n")).unwrap();
+        let summary = old().run_with(&against, &mut Vec::new()).unwrap();
+        assert!(summary.contains(expected), "{summary}");
+    }
     fs::write(&file, "").unwrap();
     assert_refused(old().run(&against), &["no command in common"]);
 }

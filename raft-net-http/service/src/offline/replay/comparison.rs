@@ -32,15 +32,18 @@ pub(super) struct Comparison {
     /// The commands that only this replay has.
     new: u64,
     has_other_digest: bool,
+    /// Whether the earlier digests are from release 0.1.6, which hashes lists without their order.
+    has_old_digests: bool,
 }
 
 impl Comparison {
     pub(super) fn read(path: &Path, hash: fn(&[u8]) -> Option<u64>) -> Result<Comparison> {
-        let (mut results, mut digests) = (BTreeMap::new(), BTreeMap::new());
+        let (mut results, mut digests, mut has_old_digests) = (BTreeMap::new(), BTreeMap::new(), false);
         let read = lines::read(Input::open(path)?.reader(Progress::new("reading", true))?, &mut |line| {
             let group: Option<GroupId> = line.optional("group")?;
             if let Some(digest) = line.find("digest") {
                 digests.insert(group, digest.to_vec());
+                has_old_digests = line.find("digest_version").is_none();
                 return Ok(());
             }
             let result = RESULTS.into_iter().find_map(|name| Some((name, line.find(name)?.to_vec())));
@@ -48,7 +51,16 @@ impl Comparison {
             Ok(())
         });
         read.map_err(|error| format!("{}: {error}", path.display()))?;
-        Ok(Comparison { results, digests, hash, compared: 0, differing: 0, new: 0, has_other_digest: false })
+        Ok(Comparison {
+            results,
+            digests,
+            hash,
+            compared: 0,
+            differing: 0,
+            new: 0,
+            has_other_digest: false,
+            has_old_digests,
+        })
     }
 
     /// Returns the earlier result of a command, if it differs.
@@ -89,6 +101,10 @@ impl Comparison {
             (_, 0) => format!("all {compared} commands have the same results"),
         };
         match self.new + self.results.len() as u64 {
+            0 if self.has_other_digest && self.has_old_digests => {
+                text += "\nthe final states were not compared, because the earlier release has another kind \
+                         of digest; compare their exports";
+            }
             0 if self.has_other_digest => {
                 text += "\nwarning: the final states differ; unless a field or a type has changed, \
                          compare their exports";
