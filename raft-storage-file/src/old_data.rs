@@ -11,6 +11,7 @@
 //! | A log without the file APPLIED | Before 0.1.3 | `third-store.txt` | `AppliedFile` |
 //! | One fence for a whole shared log | 0.1.2 | None | `pass_fence_to_groups` |
 //! | Queues without stored capacities | 0.1.3 | `format-1.redb` | `Capacities::inherited` |
+//! | Tables without the shapes of their keys | 0.1.6 | `capacities-1.redb` | `Capacities::with_shapes` |
 
 use std::collections::BTreeMap;
 

@@ -13,6 +13,7 @@ mod export;
 mod file;
 mod health;
 mod key;
+mod key_shapes;
 mod machine;
 mod monitor;
 pub(crate) mod opening;
@@ -55,7 +56,7 @@ pub type StoreResult<T> = Result<T, StoreError>;
 /// the tables are the whole state.
 pub trait Store: 'static {
     /// A command that clients can submit.
-    type Command: Serialize + DeserializeOwned + Send + 'static;
+    type Command: PartialEq + Serialize + DeserializeOwned + Send + 'static;
 
     /// The result of a command, including any mistake of the client.
     type Output: Serialize + DeserializeOwned + Send + 'static;

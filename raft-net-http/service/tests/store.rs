@@ -6,6 +6,7 @@ mod damage;
 mod deadlines;
 mod failures;
 mod guide;
+mod key_shapes;
 mod mixed;
 mod queues;
 mod replicas;
@@ -35,14 +36,14 @@ const MAIL: OutboxTable<String> = OutboxTable::new("mail", 2);
 
 const DATABASE: &str = "store/state.redb";
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Item {
     count: u64,
     /// Each node encodes these in another order.
     tags: HashSet<String>,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 enum Command {
     Add(String),
     Tag(String, String),

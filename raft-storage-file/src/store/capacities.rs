@@ -3,8 +3,7 @@
 //! Each node stores what its build declares when it first opens a queue, and again when a new version of the
 //! application comes into force. Programs of release 0.1.3 change a capacity in that way.
 //!
-//! The capacities have a table of their own, because the digest of release 0.1.3 covers every row. For the
-//! same reason, the snapshot of a store from that release has them only if its receiver could not know them.
+//! Their row also has the [shapes of the keys](super::key_shapes).
 
 use std::{collections::BTreeMap, sync::Once};
 
@@ -22,7 +21,7 @@ pub(super) const CAPACITIES_KEY: &[u8] = "\u{10FFFF}\0\0".as_bytes();
 /// The database and snapshots contain the names of the fields and variants.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Capacities {
-    /// Whether a member may still run release 0.1.3.
+    /// Whether they began with rows that had none. Release 0.1.6 then omits them from its snapshots.
     is_inherited: bool,
     queues: BTreeMap<String, Capacity>,
 }
@@ -63,11 +62,20 @@ impl Capacities {
         Encoding::encode_row_value(self).map_err(|cause| StoreError::new(cause.to_string()))
     }
 
-    /// Returns whether a snapshot must contain the capacities.
-    pub(super) fn are_in_snapshots(&self, schema: Schema) -> bool {
-        !self.queues.is_empty()
-            && (!self.is_inherited
-                || schema.queues().any(|(name, listed)| self.compared(name, listed) != listed))
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.queues.keys().map(String::as_str)
+    }
+
+    /// Keeps the entries whose names pass `keeps`, and adds entries that have only a name.
+    pub(super) fn with_names(
+        &self,
+        keeps: impl Fn(&str) -> bool,
+        added: impl IntoIterator<Item = String>,
+    ) -> Capacities {
+        let (mut new, unused) = (self.clone(), Capacity { events: 0, source: Source::Set, version: 0 });
+        new.queues.retain(|name, _| keeps(name));
+        new.queues.extend(added.into_iter().map(|name| (name, unused)));
+        new
     }
 
     /// Returns the value for the digest. Replicas that have left release 0.1.3 at different entries may not

@@ -26,7 +26,7 @@ pub use self::import::Importer;
 use self::scratch::ScratchDisk;
 use super::{
     Store, StoreMachine,
-    capacities::CAPACITIES_KEY,
+    capacities::{CAPACITIES_KEY, Capacities},
     database::Database,
     export::Export,
     key::{Encode, Shape, row_key},
@@ -124,7 +124,12 @@ impl Dump {
             let mut rest = &*stored;
             let name = String::take_from(&mut rest).unwrap_or_default();
             match self.table(&name) {
-                _ if stored == CAPACITIES_KEY => visit(Item::Capacities(&value))?,
+                _ if stored == CAPACITIES_KEY => {
+                    let capacities = Capacities::decode(&value)?.without_shapes();
+                    if capacities.names().next().is_some() {
+                        visit(Item::Capacities(&capacities.encode()?))?;
+                    }
+                }
                 None => visit(Item::Unlisted(&name))?,
                 Some(table) if table.is_queue && rest.is_empty() => {
                     let Head { dropped, delivered, .. } = Encoding::decode_row_value(&value)?;

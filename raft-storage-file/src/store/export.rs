@@ -135,10 +135,9 @@ impl Rest {
                 snapshot::write_part(&value, &mut chunk)?;
             }
         }
-        if rows.capacities.are_in_snapshots(rows.schema) {
-            snapshot::write_part(CAPACITIES_KEY, &mut chunk)?;
-            snapshot::write_part(&rows.capacities.encode().map_err(io::Error::other)?, &mut chunk)?;
-        }
+        let capacities = rows.capacities.with_shapes(rows.schema).encode().map_err(io::Error::other)?;
+        snapshot::write_part(CAPACITIES_KEY, &mut chunk)?;
+        snapshot::write_part(&capacities, &mut chunk)?;
         self.rows = None;
         snapshot::write_part(&[], &mut chunk).map(|()| Some(chunk))
     }

@@ -5,10 +5,14 @@
 
 use std::{collections::BTreeMap, io, marker::PhantomData, sync::Arc};
 
+use bytes::Bytes;
 use raft_actor::{
     Batch, BatchStateMachine, ClusterTime, Digest, Encoding, FeedView, Queries, SnapshotView,
     StateMachineError,
-    internal::{Backend, KeyRecords, MachineInfo, SharedMonitor, build_of, outside_command, position_in},
+    internal::{
+        Backend, KeyRecords, MachineInfo, SharedMonitor, build_of, is_first_application, outside_command,
+        position_in,
+    },
     state_machine::{RecordChange, Records},
 };
 
@@ -19,7 +23,7 @@ use super::{
     directory::{Directory, Lock, is_no_space_error},
     error::StoreError,
     export::Export,
-    key::row_key,
+    key::{after, row_key},
     monitor::Monitor,
     opening::Place,
     queue_readers::QueueReaders,
@@ -61,7 +65,12 @@ struct Latest {
 impl Latest {
     fn load<S: Store>(database: &Arc<Database>) -> Result<Latest, StoreError> {
         database.load_capacities(!database.position()?.is_empty())?;
-        Latest::of::<S>(&View::frozen(database, Schema(S::TABLES))?, database)
+        let view = View::frozen(database, Schema(S::TABLES))?;
+        view.capacities.check_shapes(view.schema, &|table| {
+            let start = row_key(table, &());
+            Ok(view.scan(&start, Some(&after(start.clone())))?.next().transpose()?.is_some())
+        })?;
+        Latest::of::<S>(&view, database)
     }
 
     /// Returns the state of a database that has failed.
@@ -128,12 +137,15 @@ impl<S: Store> StoreMachine<S> {
         }
     }
 
-    /// Stores the capacity of each new queue before a later build can declare another one.
+    /// Stores the shapes of the keys and the capacity of each new queue, before a build declares others.
     fn store_capacities(&mut self) -> Result<(), StateMachineError> {
         let database = self.latest.database.clone();
         let version = known_version::<S>(&database.position()?)?;
-        if database.capacities().in_version(version, Schema(S::TABLES)).is_some() {
+        let stored = database.capacities();
+        let shaped = Arc::new(stored.with_shapes(Schema(S::TABLES)));
+        if shaped != stored || stored.in_version(version, Schema(S::TABLES)).is_some() {
             self.write(|tables| {
+                tables.view.capacities = shaped.clone();
                 tables.enter_version(version);
                 Ok(Vec::new())
             })?;
@@ -197,7 +209,8 @@ impl<S: Store> StoreMachine<S> {
         capacities: &Capacities,
         next_row: &mut dyn FnMut() -> Result<Option<Row>, StateMachineError>,
     ) -> Result<(), StateMachineError> {
-        let (free, mut capacities) = (self.directory.free_bytes(), Some(capacities.encode()?));
+        let free = self.directory.free_bytes();
+        let mut capacities = Some(capacities.with_shapes(Schema(S::TABLES)).encode()?);
         let mut size = Size::default();
         let mut given = std::iter::from_fn(|| next_row().transpose())
             .fuse()
@@ -279,6 +292,7 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
     const ENCODING: Encoding = Encoding::MessagePack;
     const INFO: MachineInfo = MachineInfo {
         logs_requests: true,
+        checks_commands: true,
         has_rows: true,
         key_records: KeyRecords::Packed,
         outbox_names: || Schema(S::TABLES).outboxes().map(|outbox| outbox.identity().0).collect(),
@@ -291,6 +305,7 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
             let mut may_end_with_members = false;
             while let Some((at, command)) = batch.next_entry()? {
                 may_end_with_members = command.is_none();
+                tables.compares_rows = is_first_application();
                 if tables.enter_version(at.version) {
                     has_new_version = true;
                     // The deadline can depend on the room in the outbox.
@@ -364,6 +379,10 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
         S::is_retryable(output)
     }
 
+    fn encode_command(command: &S::Command) -> Result<Bytes, StateMachineError> {
+        Encoding::MessagePack.encode_unchanged(command)
+    }
+
     fn snapshot(&mut self) -> Result<Option<SnapshotView>, StateMachineError> {
         // The node has just flushed, but redb then frees pages in an unflushed commit of its own.
         let view = self.export()?;
@@ -404,7 +423,11 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
     }
 
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError> {
-        self.write(|tables| Ok(S::raise_counters(tables, floor).map(|()| Vec::new())?))
+        self.write(|tables| {
+            // Another node may have raised them already.
+            tables.compares_rows = false;
+            Ok(S::raise_counters(tables, floor).map(|()| Vec::new())?)
+        })
     }
 }
 

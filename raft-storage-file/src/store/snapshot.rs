@@ -1,11 +1,15 @@
 //! The snapshot of a store, and its digest. `docs/src/reference/file-format.md` describes the format.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::{
+    collections::BTreeSet,
+    io::{self, BufRead, BufReader, Read, Write},
+};
 
 use raft_actor::StateMachineError;
 
 use super::{
     capacities::{CAPACITIES_KEY, Capacities},
+    key::Encode,
     table::Schema,
     transaction::View,
 };
@@ -39,6 +43,7 @@ pub(super) struct Reader<'a> {
     bytes: BufReader<&'a mut dyn Read>,
     schema: Schema,
     previous_key: Vec<u8>,
+    tables_with_rows: BTreeSet<String>,
 }
 
 impl<'a> Reader<'a> {
@@ -46,9 +51,12 @@ impl<'a> Reader<'a> {
         let mut mark = Vec::new();
         bytes.take(MARK.len() as u64).read_to_end(&mut mark)?;
         match mark.strip_prefix(&MARK[..7]) {
-            _ if mark == MARK => {
-                Ok(Reader { bytes: BufReader::new(bytes), schema, previous_key: Vec::new() })
-            }
+            _ if mark == MARK => Ok(Reader {
+                bytes: BufReader::new(bytes),
+                schema,
+                previous_key: Vec::new(),
+                tables_with_rows: BTreeSet::new(),
+            }),
             Some([version]) => {
                 Err(format!("the snapshot has format {version} of the store; upgrade raft-service").into())
             }
@@ -58,7 +66,31 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// The row of the capacities gets the key shapes of this build.
     pub(super) fn next_row(&mut self) -> Result<Option<Row>, StateMachineError> {
+        let Some((key, value)) = self.unchecked_row()? else { return Ok(None) };
+        if key == CAPACITIES_KEY {
+            return Ok(Some((key, self.checked_capacities(&value)?.with_shapes(self.schema).encode()?)));
+        }
+        if let Err(error) = self.schema.check_row(&key, &value) {
+            // The shapes come last, and can name the cause.
+            while let Ok(Some((key, value))) = self.unchecked_row() {
+                if key == CAPACITIES_KEY {
+                    self.checked_capacities(&value)?;
+                }
+            }
+            return Err(error.into());
+        }
+        Ok(Some((key, value)))
+    }
+
+    fn checked_capacities(&self, value: &[u8]) -> Result<Capacities, StateMachineError> {
+        let capacities = Capacities::decode(value)?;
+        capacities.check_shapes(self.schema, &|table| Ok(self.tables_with_rows.contains(table)))?;
+        Ok(capacities)
+    }
+
+    fn unchecked_row(&mut self) -> Result<Option<Row>, StateMachineError> {
         let key = self.part()?;
         // The storage verifies its last checksum when a reader reaches the end.
         if key.is_empty() && self.bytes.fill_buf()?.is_empty() {
@@ -68,12 +100,8 @@ impl<'a> Reader<'a> {
             return Err("the keys in the snapshot do not ascend; use another snapshot or backup".into());
         }
         self.previous_key.clone_from(&key);
-        let value = self.part()?;
-        match key == CAPACITIES_KEY {
-            true => drop(Capacities::decode(&value)?),
-            false => self.schema.check_row(&key, &value)?,
-        }
-        Ok(Some((key, value)))
+        self.tables_with_rows.extend(String::take_from(&mut &*key));
+        Ok(Some((key, self.part()?)))
     }
 
     fn part(&mut self) -> Result<Vec<u8>, StateMachineError> {

@@ -7,7 +7,7 @@ use std::{
 
 use raft_actor::{
     Digest, Encoding, StateMachineError,
-    internal::offline::{Recode, recode},
+    internal::offline::{Recode, recode_row},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -19,8 +19,8 @@ use super::{
 
 /// An ordered map on disk. Declare it as a constant, and list it in [`Store::TABLES`](super::Store::TABLES).
 ///
-/// Values use MessagePack, so a release can add a field with a default. The name and the type of the keys
-/// must never change.
+/// Values use MessagePack, so a release can add a field with a default. The name must never change. While the
+/// table has rows, a node refuses a build whose keys have other stored parts, such as `i64` for `u64`.
 #[derive(Debug)]
 pub struct Table<K, V> {
     pub(super) name: &'static str,
@@ -85,12 +85,12 @@ mod sealed {
         /// Converts a stored value to the encoding of outputs and events.
         fn transcode(&self, value: &[u8]) -> Result<Vec<u8>, StateMachineError>;
 
-        /// Returns the types of the keys and the values, for exports.
+        /// Returns the types of the keys and the values.
         fn types(&self) -> (Shape, Recode);
     }
 }
 
-impl<K: Key, V: Serialize + DeserializeOwned> Declared for Table<K, V> {
+impl<K: Key, V: PartialEq + Serialize + DeserializeOwned> Declared for Table<K, V> {
     fn identity(&self) -> (&'static str, Kind) {
         (self.name, Kind::Map)
     }
@@ -104,7 +104,7 @@ impl<K: Key, V: Serialize + DeserializeOwned> Declared for Table<K, V> {
     }
 
     fn types(&self) -> (Shape, Recode) {
-        (K::shape(), recode::<V>)
+        (K::shape(), recode_row::<V>)
     }
 }
 

@@ -13,7 +13,7 @@ use raft_service::{
 };
 use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 enum Command {
     Push,
     Acknowledge(u64),
@@ -166,20 +166,12 @@ fn a_second_constant_still_changes_the_capacity_in_a_new_version() {
     );
 }
 
-/// The digest of release 0.1.3 would cover the row with the capacities.
 #[test]
-fn a_store_of_an_earlier_release_sends_its_capacities_only_once_a_build_declares_others() {
-    fn has_capacities<S: Store>(store: &Standalone<S>) -> bool {
-        let mut snapshot = Vec::new();
-        store.snapshot().unwrap()(&mut snapshot).unwrap();
-        String::from_utf8_lossy(&snapshot).contains('\u{10FFFF}')
-    }
+fn a_store_of_an_earlier_release_keeps_its_capacities_and_sends_them() {
     let empty = b"\xC1store\xC1\x01\0\0\0\0";
     let mut old = Standalone::<Queues<2>>::new();
-    assert!(has_capacities(&old));
     old.restore(&mut &empty[..]).unwrap();
-    old.apply(at(1, 1), Command::Push);
-    assert!(!has_capacities(&old));
+    assert_eq!(upgrade::<_, Queues<50>>(&old).apply(at(1, 1), Command::Push).1, 1);
 
     // A node of the next build keeps what it has stored, and passes it on.
     let mut new = upgrade::<_, Queues<50>>(&Standalone::<Queues<2>>::new());
