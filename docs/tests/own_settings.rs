@@ -123,7 +123,7 @@ fn a_default_of_the_program_counts_unless_the_operator_sets_another_value() {
         let (directory, address) = (tempfile::tempdir().unwrap(), crate::ports::reserve().to_string());
         let mut template = Command::new(env!("CARGO_BIN_EXE_template"));
         template.args(node("counter", directory.path(), &address).get_args()).args(flags);
-        template.args(["--api-users=ada=token", "--webhook=stderr", "--deployment=test"]);
+        template.args(["--api-users=ada=token", "--webhook=stderr"]);
         let process = Process::spawn(template.current_dir(directory.path())).unwrap();
         await_server(&address);
         drop(process);

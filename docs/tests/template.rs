@@ -27,7 +27,7 @@ fn template(nodes: &Processes, users: &str, webhook: &str) -> Command {
     command.envs([("RAFT_API_USERS", users), ("RAFT_WEBHOOK", webhook), ("NO_PROXY", "127.0.0.1")]);
     // That flag would raise a notice.
     let flags = nodes.node_flags(1, 1).into_iter().filter(|flag| flag != "--join=false");
-    command.env("RAFT_DEPLOYMENT", "eu-prod").args(flags).arg("--insecure");
+    command.args(flags).arg("--insecure");
     command
 }
 
@@ -146,11 +146,10 @@ fn the_webhook_gets_an_event_again_after_a_failure_and_no_error_shows_its_url() 
 
         let (mut stream, repeated) = accept_sale(&receiver);
         assert_eq!(key, repeated);
-        let key = key.strip_prefix("eu-prod:").unwrap();
         let list = || raftctl(&nodes.address(1), &["outbox", "list", "webhook"]).unwrap();
-        assert_has(&list(), &[key]);
+        assert_has(&list(), &[&key]);
         mock::send(&mut stream, "204 No Content", "");
-        wait_for(TIMEOUT, "an empty outbox", || (!list().contains(key)).then_some(()));
+        wait_for(TIMEOUT, "an empty outbox", || (!list().contains(&key)).then_some(()));
     }
 }
 
@@ -210,13 +209,11 @@ fn an_invalid_setting_is_refused_without_its_secret() {
 
 #[test]
 fn the_deployment_needs_a_plain_name_and_each_origin_a_valid_form() {
-    for (flag, problem) in [
-        ("--deployment=", "deployment is not set"),
-        ("--deployment=${STAGE}", "deployment: write"),
-        ("--origins=app.example.com", "is not an origin"),
-    ] {
+    for (flag, problem) in
+        [("--deployment=${STAGE}", "deployment: write"), ("--origins=app.example.com", "is not an origin")]
+    {
         let mut command = template(&Processes::new(1), "ada=a", "stderr");
-        let output = command.env_remove("RAFT_DEPLOYMENT").args([flag, "--check-config"]).output().unwrap();
+        let output = command.args([flag, "--check-config"]).output().unwrap();
         assert_has(&String::from_utf8([output.stdout, output.stderr].concat()).unwrap(), &[problem]);
     }
 }

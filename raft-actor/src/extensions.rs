@@ -15,6 +15,7 @@ use crate::stored::decode_exact;
 pub(crate) mod tag {
     pub(crate) const DECISION: u32 = 1;
     pub(crate) const DIGESTS_REQUEST: u32 = 2;
+    pub(crate) const ORIGIN: u32 = 3;
     pub(crate) const DIGESTS_RESPONSE: u32 = 4;
     pub(crate) const RELAYED_ADDRESS: u32 = 6;
     pub(crate) const APPLY_INQUIRY: u32 = 8;
@@ -26,6 +27,9 @@ pub(crate) mod tag {
     pub(crate) const APPLY_PROGRESS: u32 = 20;
     pub(crate) const UPGRADED: u32 = 22;
     pub(crate) const ANNOUNCEMENT: u32 = 24;
+    pub(crate) const KEPT_SNAPSHOT: u32 = 26;
+    pub(crate) const IDLE_TIME: u32 = 28;
+    pub(crate) const MISMATCH: u32 = 30;
 }
 
 /// A value that [`Extensions`] can hold.
@@ -70,6 +74,6 @@ impl Extensions {
 
     /// Returns a tag that this release neither knows nor may ignore.
     pub(crate) fn unknown_required(&self) -> Option<u32> {
-        self.0.keys().copied().find(|tag| tag % 2 == 1 && *tag != tag::DECISION)
+        self.0.keys().copied().find(|tag| tag % 2 == 1 && ![tag::DECISION, tag::ORIGIN].contains(tag))
     }
 }

@@ -20,6 +20,7 @@ mod binary;
 pub(crate) mod decision;
 mod encoding;
 mod joining;
+mod origin;
 pub(crate) mod plan;
 mod promotion;
 

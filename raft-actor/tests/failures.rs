@@ -274,8 +274,8 @@ fn a_restart_uses_the_members_in_the_log() {
         let node = node.expect("the node starts again");
         let here = Membership::new([(NodeId(1), "here".to_owned())]).expect("the membership has a voter");
         let genesis = here.genesis_of_voters();
-        let here = here.with_genesis(genesis);
-        assert_eq!(node.status().await.membership, here);
+        let stored = node.status().await.membership;
+        assert_eq!(stored, here.with_genesis(genesis).with_origin(stored.origin()));
         node.shutdown().await;
     });
 }

@@ -28,13 +28,13 @@ use crate::support::{TestCluster, simulate, simulate_on_one_machine};
 pub(crate) type Machine = SerdeMachine<Counter>;
 
 /// Its events count from 1, so a gap or a repeat is visible.
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 pub(crate) struct Counter {
     count: u64,
     outbox: Outbox<u64>,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Command {
     /// A routing key, and a number of events.
     Push(u8, usize),
@@ -126,7 +126,7 @@ pub(crate) fn send_to(
             *count += 1;
             *count
         });
-        if event.value != expected {
+        if event.value != expected || !event.has_origin() {
             receiver.mistakes.push(event);
         }
         ready(if receiver.calls.is_multiple_of(97) { Err("timeout".into()) } else { Ok(()) })
@@ -430,14 +430,14 @@ fn a_new_reader_gets_neither_discarded_events_nor_the_error_of_an_old_reader() {
 }
 
 /// Has a queue for readers, and one for a receiver. Each deadline pushes an event.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Lots {
     bids: Feed<char>,
     closed: Closed,
     ends: Vec<ClusterTime>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct Closed(Outbox<u64>, u64);
 
 impl Default for Closed {

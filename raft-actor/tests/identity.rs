@@ -206,8 +206,8 @@ fn identities_are_recorded_in_one_entry_and_restarts_add_none() {
         for node in 1..=3 {
             assert_eq!(
                 records(&test.cluster.log(NodeId(node))),
-                2,
-                "the log contains the initial members and their identities"
+                3,
+                "the log contains the initial members, the origin and the identities"
             );
         }
         for node in 1..=3 {
@@ -219,7 +219,7 @@ fn identities_are_recorded_in_one_entry_and_restarts_add_none() {
         test.cluster.leader().await;
         test.cluster.sleep(Duration::from_secs(20)).await;
         for node in 1..=3 {
-            assert_eq!(records(&test.cluster.log(NodeId(node))), 2);
+            assert_eq!(records(&test.cluster.log(NodeId(node))), 3);
             assert_eq!(test.rejection_of(node).await, "");
         }
         test.cluster.shutdown().await;

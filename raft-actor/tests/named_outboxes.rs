@@ -54,9 +54,9 @@ fn only_the_declaration_decides_the_keys_and_a_hanging_event_is_the_oldest() {
         for outbox in ["mails", "hooks"] {
             let sender = sender.clone();
             node.deliver_outbox(outbox, move |event: FeedEvent<u8>| {
-                sender
-                    .send((event.idempotency_key().replace(&event.number.to_string(), "N"), event.value))
-                    .unwrap();
+                let key = event.idempotency_key();
+                let (key, _origin) = key.rsplit_once('-').unwrap();
+                sender.send((key.replace(&event.number.to_string(), "N"), event.value)).unwrap();
                 async move { if event.value == 3 { pending().await } else { Ok(()) } }
             });
         }

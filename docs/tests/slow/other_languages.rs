@@ -52,7 +52,7 @@ fn cluster() -> Processes {
 fn start_template(nodes: &mut Processes, node: usize, flags: &[&str]) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_template"));
     command.args(nodes.node_flags(node, nodes.nodes().count())).args(flags);
-    command.args(["--api-users=ada=ada-token,ada=new-token", "--webhook=stderr", "--deployment=test"]);
+    command.args(["--api-users=ada=ada-token,ada=new-token", "--webhook=stderr"]);
     let certs = nodes.path(&format!("certs/node-{node}"));
     command.arg(if certs.exists() { format!("--certs={}", certs.display()) } else { "--insecure".into() });
     nodes.spawn(node, command).unwrap();

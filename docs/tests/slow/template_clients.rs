@@ -22,9 +22,7 @@ fn start(nodes: &mut Processes, node: usize, flags: &[&str]) {
     let mut command = process::Command::new(env!("CARGO_BIN_EXE_template"));
     command.args(nodes.node_flags(node, nodes.nodes().count())).args(flags);
     let certs = nodes.path(&format!("certs/node-{node}"));
-    command
-        .args(["--webhook=stderr", "--deployment=test"])
-        .envs(certs.exists().then_some(("RAFT_CERTS", certs)));
+    command.arg("--webhook=stderr").envs(certs.exists().then_some(("RAFT_CERTS", certs)));
     nodes.spawn(node, command).unwrap();
 }
 

@@ -96,7 +96,7 @@ fn the_template_reserves_seats() {
     let settings = page.lines().find(|line| line.starts_with("export ")).expect("the page has settings");
     let more = r#"$ for _ in {1..600}; do grep -h webhook- data/node*/log.txt >sales && break; sleep 0.1; done
 $ head -1 sales
-[..]event seats-dev:webhook-[..]: {"type":"sold","ticket":1,"seat":"A1","user":"ada"}
+[..]event webhook-[..]: {"type":"sold","ticket":1,"seat":"A1","user":"ada"}
 "#;
     check_session(env!("CARGO_BIN_EXE_template"), &format!("$ {settings}\n{}{more}", session_of(&page)));
 }
@@ -108,7 +108,7 @@ fn the_template_runs_with_the_production_setup() {
 $ paths() { sed "s|/var/lib/raft|node$n|; s|/etc/raft/certs|certs/node-$n|; s|/mnt/||"; }
 $ hosts() { sed "s/id = 1/id = $n/; s/=10[.]/=127./g; s/0[.]0[.]0[.]0/127.0.0.$n/"; }
 $ for n in 1 2 3; do paths <"$DOCS/../example-app/template/node.toml" | hosts >node$n.toml; done
-$ printf '%s\n' 'api_users=["ada=ada-token"]' 'webhook="stderr"' 'deployment="a"' | tee -a node?.toml >added
+$ printf '%s\n' 'api_users=["ada=ada-token"]' 'webhook="stderr"' | tee -a node?.toml >added
 $ mkdir -p backups/raft
 $ for n in 1 2 3; do cargo run -- --config node$n.toml >started; done
 $ raftctl --certs certs/operator init

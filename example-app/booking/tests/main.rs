@@ -17,12 +17,7 @@ fn start(count: usize) -> Processes {
     let mut nodes = Processes::new(count);
     for node in nodes.nodes() {
         let mut command = Command::new(env!("CARGO_BIN_EXE_booking"));
-        command.args([
-            "--api-users=ada=ada-token,bob=bob-token",
-            "--webhook=stderr",
-            "--deployment=rooms-dev",
-            "--insecure",
-        ]);
+        command.args(["--api-users=ada=ada-token,bob=bob-token", "--webhook=stderr", "--insecure"]);
         command.args(nodes.node_flags(node, count).into_iter().filter(|flag| flag != "--join=false"));
         nodes.spawn(node, command).unwrap();
     }

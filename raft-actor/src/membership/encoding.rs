@@ -18,7 +18,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 
-use super::binary::{Binary, Listed};
+use super::{
+    binary::{Binary, Listed},
+    origin::Origin,
+};
 use crate::{
     extensions::{Extensions, tag},
     membership::{
@@ -211,6 +214,9 @@ impl<'de> Deserialize<'de> for Membership {
         }
         if extensions.contains(tag::DECISION) && extensions.get::<Decision>().is_none() {
             return Err(Error::custom("the membership has a malformed decision about a failed command"));
+        }
+        if extensions.contains(tag::ORIGIN) && extensions.get::<Origin>().is_none() {
+            return Err(Error::custom("the membership has a malformed origin"));
         }
         let (pending, removed, plan) = (Uncompared::default(), Uncompared(removed), Uncompared(plan));
         let mut membership =

@@ -43,6 +43,7 @@ pub struct FeedEvent<E> {
     /// What `apply` has pushed.
     pub value: E,
     pub(super) key_prefix: Option<&'static str>,
+    pub(super) origin: Option<u64>,
 }
 
 impl<E> FeedEvent<E> {
@@ -50,18 +51,25 @@ impl<E> FeedEvent<E> {
     /// [`Node::deliver_outbox`], the name of the outbox and a hyphen come first, unless the outbox has
     /// [`plain_keys`](crate::outbox).
     ///
-    /// Another cluster has the same keys, so add a prefix if they share a receiver. After a restore from a
-    /// backup, a command or a deadline that happens again gives an event with a new key.
+    /// In a delivery, a hyphen and the cluster's [origin](FeedEvent::has_origin) come last. After a restore
+    /// from a backup, a command or a deadline that happens again gives an event with a new key.
     pub fn idempotency_key(&self) -> String {
-        event_key(self.key_prefix, self.shard, self.number)
+        event_key(self.key_prefix, self.shard, self.number, self.origin)
+    }
+
+    /// Returns whether the key ends with the origin: 16 random hexadecimal digits that a new cluster draws,
+    /// and that a restore keeps. Data from before release 0.2.0 never gets one, so add a prefix to its keys
+    /// if clusters share a receiver. The events of a [`FeedReader`] have none either.
+    pub fn has_origin(&self) -> bool {
+        self.origin.is_some()
     }
 }
 
 impl FeedEvent<Bytes> {
     pub(super) fn decode<E: Serialize + DeserializeOwned>(&self) -> Result<FeedEvent<E>, String> {
-        let FeedEvent { shard, number, key_prefix, .. } = *self;
+        let FeedEvent { shard, number, key_prefix, origin, .. } = *self;
         match Encoding::MessagePack.decode(&self.value) {
-            Ok(value) => Ok(FeedEvent { shard, number, value, key_prefix }),
+            Ok(value) => Ok(FeedEvent { shard, number, value, key_prefix, origin }),
             Err(error) => Err(format!("cannot decode event {number} as {}: {error}", type_name::<E>())),
         }
     }
@@ -117,8 +125,8 @@ impl<E: Serialize + DeserializeOwned> FeedReader<E> {
                 self.purges = self.source.purges();
             }
             if let Some((number, value)) = self.events.front().cloned() {
-                let event = FeedEvent { shard: self.shard, number, value, key_prefix: None }.decode();
-                let event = event.map_err(|reason| ReadError::Rejected { reason })?;
+                let event = FeedEvent { shard: self.shard, number, value, key_prefix: None, origin: None };
+                let event = event.decode().map_err(|reason| ReadError::Rejected { reason })?;
                 self.events.pop_front();
                 (self.last, self.after) = (number, number);
                 return Ok(event);

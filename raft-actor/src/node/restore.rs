@@ -189,6 +189,7 @@ pub(super) fn first_snapshot(
     // Release 9cbe1214 stores the backup at another position. The inverted half keeps such nodes out.
     let genesis = genesis_of(backup.id, backup.last) | !membership.genesis() & LOWER_HALF;
     let membership = membership.with_genesis(genesis).with_format_of(&backup.membership);
+    let membership = membership.with_origin(backup.membership.origin());
     SnapshotMeta {
         membership: Box::new(membership),
         membership_log_id: backup.last,

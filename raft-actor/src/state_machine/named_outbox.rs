@@ -44,11 +44,12 @@ impl<S: ?Sized> fmt::Debug for NamedOutbox<S> {
 }
 
 /// Returns the idempotency key of an event. This is public only for `raft-service`.
-pub fn event_key(prefix: Option<&str>, shard: Option<ShardId>, number: u64) -> String {
+pub fn event_key(prefix: Option<&str>, shard: Option<ShardId>, number: u64, origin: Option<u64>) -> String {
     let prefix = prefix.map(|name| format!("{name}-")).unwrap_or_default();
+    let origin = origin.map(|origin| format!("-{origin:016x}")).unwrap_or_default();
     match shard {
-        Some(shard) => format!("{prefix}{shard}-{number}"),
-        None => format!("{prefix}{number}"),
+        Some(shard) => format!("{prefix}{shard}-{number}{origin}"),
+        None => format!("{prefix}{number}{origin}"),
     }
 }
 

@@ -35,8 +35,8 @@ use crate::store::{Store, StoreMachine, Transaction, View};
 ///
 /// ```no_run
 /// # use raft_service::{Position, StateMachine, StateMachineError};
-/// # #[derive(Default, serde::Serialize, serde::Deserialize)] struct Old { euros: u64 }
-/// # #[derive(Default, serde::Serialize, serde::Deserialize)] struct New { cents: u64 }
+/// # #[derive(Default, PartialEq, serde::Serialize, serde::Deserialize)] struct Old { euros: u64 }
+/// # #[derive(Default, PartialEq, serde::Serialize, serde::Deserialize)] struct New { cents: u64 }
 /// # impl StateMachine for Old {
 /// #     type Command = (); type Output = (); fn apply(&mut self, _: Position, (): ()) {}
 /// # }
@@ -72,7 +72,7 @@ impl Conversion {
     /// # Errors
     ///
     /// The file is damaged, or `S` can't decode it.
-    pub fn from_memory<S: StateMachine + Serialize + DeserializeOwned>(
+    pub fn from_memory<S: StateMachine + PartialEq + Serialize + DeserializeOwned>(
         backup: impl AsRef<Path>,
         state: S,
     ) -> Result<(S, Conversion), StateMachineError> {
@@ -88,7 +88,7 @@ impl Conversion {
     /// # Errors
     ///
     /// The same as [`Conversion::from_memory`].
-    pub fn from_shards<S: StateMachine + Default + Serialize + DeserializeOwned>(
+    pub fn from_shards<S: StateMachine + Default + PartialEq + Serialize + DeserializeOwned>(
         backup: impl AsRef<Path>,
     ) -> Result<(Vec<S>, Conversion), StateMachineError> {
         let (version, mut shards) = (StateMachine::version(&S::default()), Vec::new());
@@ -167,7 +167,7 @@ impl Conversion {
     /// # Errors
     ///
     /// The file exists or can't be written, or sessions or waiting events would be lost.
-    pub fn into_memory<S: StateMachine + Serialize + DeserializeOwned>(
+    pub fn into_memory<S: StateMachine + PartialEq + Serialize + DeserializeOwned>(
         self,
         backup: impl AsRef<Path>,
         state: S,
@@ -185,7 +185,7 @@ impl Conversion {
     /// # Errors
     ///
     /// The same as [`Conversion::into_memory`], or the number of shards is not from 1 to 4,096.
-    pub fn into_shards<S: StateMachine + Serialize + DeserializeOwned>(
+    pub fn into_shards<S: StateMachine + PartialEq + Serialize + DeserializeOwned>(
         self,
         backup: impl AsRef<Path>,
         shards: Vec<S>,
@@ -275,7 +275,7 @@ impl Conversion {
 
     fn check_events(&self, new: Keys) -> Result<()> {
         let text = |(shard, (prefix, number)): &(Option<u32>, EventKey)| {
-            event_key(*prefix, shard.map(ShardId), *number)
+            event_key(*prefix, shard.map(ShardId), *number, self.head.origin())
         };
         if let Some(lost) = self.waiting.difference(&new).next() {
             return Err(format!(
@@ -311,7 +311,7 @@ struct NewState {
 }
 
 impl NewState {
-    fn of<S: StateMachine + Serialize + DeserializeOwned>(state: S) -> Result<NewState> {
+    fn of<S: StateMachine + PartialEq + Serialize + DeserializeOwned>(state: S) -> Result<NewState> {
         let (waiting, version) = (waiting_events(outboxes(&state))?, StateMachine::version(&state));
         let all_waiting = count_waiting(&state);
         let view: SnapshotView = Box::new(move |writer| {

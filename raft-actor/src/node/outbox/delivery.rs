@@ -8,7 +8,7 @@ use std::{
     iter::successors,
     panic::AssertUnwindSafe,
     pin::pin,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -65,6 +65,11 @@ pub(crate) trait Outboxes: Send + Sync + 'static {
         shard: Option<ShardId>,
         number: u64,
     ) -> BoxFuture<'static, Result<bool, WriteError>>;
+
+    /// Returns the node whose membership has the origin of the events in `node`.
+    fn origin_node(&self, node: &Node<Untyped>) -> Node<Untyped> {
+        node.clone()
+    }
 }
 
 type Attempt = BoxFuture<'static, Result<(), StateMachineError>>;
@@ -79,6 +84,7 @@ pub(crate) struct Delivery {
     /// The shard and the number of the last event that an operator has skipped.
     pub(super) skipped: Watch<(Option<ShardId>, u64)>,
     pub(super) gate: Arc<Gate>,
+    origin: OnceLock<Option<u64>>,
     send: Box<dyn Fn(FeedEvent<Bytes>) -> Result<Attempt, String> + Send + Sync>,
     attempts: Semaphore,
     retries: Semaphore,
@@ -108,6 +114,7 @@ impl Delivery {
             outbox,
             skipped: Watch::default(),
             gate: Arc::default(),
+            origin: OnceLock::new(),
             outboxes: Box::new(outboxes),
             send,
             attempts: Semaphore::new(ATTEMPTS_MAX),
@@ -119,6 +126,19 @@ impl Delivery {
 
     pub(super) fn feeds<'a>(&self, state: &'a dyn Any) -> Vec<(Option<ShardId>, Option<FeedView<'a>>)> {
         self.outboxes.feeds(state, self.outbox)
+    }
+
+    /// Call this only after `node` has shown an event. Before that, another first leader can replace the origin.
+    pub(super) async fn origin(&self, node: &Node<Untyped>) -> Result<Option<u64>, String> {
+        if let Some(origin) = self.origin.get() {
+            return Ok(*origin);
+        }
+        let membership = self.outboxes.origin_node(node).membership().await;
+        // A node that has failed may report no membership.
+        if membership.members().is_empty() {
+            return Err("cannot read the origin of the outbox keys: the node has stopped".to_owned());
+        }
+        Ok(*self.origin.get_or_init(|| membership.origin()))
     }
 
     /// Returns a future that delivers in each term that `node` leads, until it stops.
@@ -240,6 +260,7 @@ impl Leader {
         if events.is_empty() {
             return Ok(false);
         }
+        let origin = self.delivery.origin(&self.node).await?;
         let is_ignored = after < progress.acknowledged;
         let runtime = &self.node.0.runtime;
         // The gate comes after the read, so no event of this page is newer than a hold.
@@ -248,7 +269,8 @@ impl Leader {
             let confirmed = self.node.read_any(Consistency::Linearizable, |_| true).await;
             return confirmed.map_err(|error| format!("cannot read the outbox: {error}"));
         }
-        let events = events.into_iter().map(|(number, value)| FeedEvent { shard, number, value, key_prefix });
+        let events =
+            events.into_iter().map(|(number, value)| FeedEvent { shard, number, value, key_prefix, origin });
         let result = self.send_page(shard, after, events.collect(), progress).await;
         if progress.sent > after {
             let written = self.acknowledge(shard, progress.sent);

@@ -62,16 +62,15 @@ fn find(node: &Node<Untyped>, outbox: &str) -> Result<Arc<Delivery>, String> {
 }
 
 async fn oldest(node: &Node<Untyped>, delivery: Arc<Delivery>, count: usize) -> Result<Vec<Waiting>, String> {
+    let own = delivery.clone();
     let read = node.read_any(Consistency::Linearizable, move |state| {
-        let feeds = delivery.feeds(state).into_iter();
+        let feeds = own.feeds(state).into_iter();
         let feeds =
             Vec::from_iter(feeds.filter_map(|(shard, it)| Some((shard, it.filter(|it| it.waiting > 0)?))));
         let (each, mut events) = ((count / feeds.len().max(1)).max(1), Vec::new());
         for (shard, feed) in feeds {
-            let event = |number, text: String| {
-                let key = event_key(feed.key_prefix, shard, number);
-                Waiting { shard, number, key, text: format!("{text:.TEXT_CHARS_MAX$}") }
-            };
+            let event =
+                |number, text: String| (feed.key_prefix, shard, number, format!("{text:.TEXT_CHARS_MAX$}"));
             match Page::undelivered(Some(feed)) {
                 Ok(page) => events.extend(
                     page.events
@@ -85,5 +84,13 @@ async fn oldest(node: &Node<Untyped>, delivery: Arc<Delivery>, count: usize) -> 
         }
         events
     });
-    read.await.map_err(|error| format!("cannot read the outbox: {error}"))
+    let events = read.await.map_err(|error| format!("cannot read the outbox: {error}"))?;
+    let origin = if events.is_empty() { None } else { delivery.origin(node).await? };
+    let waiting = |(prefix, shard, number, text)| Waiting {
+        shard,
+        number,
+        key: event_key(prefix, shard, number, origin),
+        text,
+    };
+    Ok(events.into_iter().map(waiting).collect())
 }

@@ -100,7 +100,7 @@ impl<S: Sharded> ShardedNode<S> {
             let write = SessionCommand::WithoutSession(Input::new(acknowledgement(number)));
             application.submit(node, term, GroupCommand::Write(shard, write))
         });
-        let outboxes = ShardOutboxes { application, acknowledge };
+        let outboxes = ShardOutboxes { application, acknowledge, map_node: self.0.map_node.cast() };
         start_delivery(&self.0, Delivery::new(name, None, outboxes, 1, send));
     }
 
@@ -136,16 +136,17 @@ impl<S: Sharded> ShardedNode<S> {
         E: Serialize + DeserializeOwned,
         F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
     {
-        let outboxes = named(self.0.application, name);
+        let outboxes = named(&self.0, name);
         start_delivery(&self.0, Delivery::new(name, Some(name), outboxes, concurrency, send));
     }
 }
 
-fn named(application: &'static dyn Application, name: &'static str) -> ShardOutboxes {
+fn named(router: &Router, name: &'static str) -> ShardOutboxes {
+    let application = router.application;
     let acknowledge = Box::new(move |node: &Node<Untyped>, term, shard, number| {
         application.submit_encoded(node, term, shard, 1, &BuiltIn::acknowledgement(name, number))
     });
-    ShardOutboxes { application, acknowledge }
+    ShardOutboxes { application, acknowledge, map_node: router.map_node.cast() }
 }
 
 fn start_delivery(router: &Arc<Router>, delivery: Delivery) {
@@ -171,6 +172,7 @@ type Acknowledge =
 struct ShardOutboxes {
     application: &'static dyn Application,
     acknowledge: Acknowledge,
+    map_node: Node<Untyped>,
 }
 
 impl Outboxes for ShardOutboxes {
@@ -192,6 +194,11 @@ impl Outboxes for ShardOutboxes {
     ) -> BoxFuture<'static, Result<bool, WriteError>> {
         let outcome = (self.acknowledge)(node, term, shard.expect("`feeds` names each shard"), number);
         Box::pin(outcome.map(|outcome| outcome.map(|reply| matches!(reply, Reply::Output(_)))))
+    }
+
+    /// A node starts its replicas only after it has applied the map, and therefore the origin.
+    fn origin_node(&self, _: &Node<Untyped>) -> Node<Untyped> {
+        self.map_node.clone()
     }
 }
 

@@ -20,8 +20,11 @@ use super::{
     program::{Form, check_version},
 };
 
-/// The version of the format of exports.
-pub(crate) const FORMAT: u32 = 3;
+/// The newest version of the format of exports.
+pub(crate) const FORMAT: u32 = 4;
+
+/// Release 0.1.6 can still import the data of a cluster that it has created.
+const FORMAT_WITHOUT_ORIGIN: u32 = 3;
 
 /// What a backup says about itself. Exports contain the names of the fields.
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -35,6 +38,43 @@ pub(crate) struct Head {
     pub(crate) version: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) shards: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) origin: Option<HexOrigin>,
+}
+
+impl Head {
+    pub(super) fn of(cluster: ClusterId, snapshot: &SnapshotMeta, form: Form, shards: Option<u32>) -> Head {
+        let (LogId { term, index }, time) = (snapshot.last, snapshot.time);
+        let (version, origin) = (snapshot.membership.version(), snapshot.membership.origin().map(HexOrigin));
+        let format = if origin.is_some() { FORMAT } else { FORMAT_WITHOUT_ORIGIN };
+        Head { format, form, cluster, term, index, time, version, shards, origin }
+    }
+
+    pub(crate) fn origin(&self) -> Option<u64> {
+        self.origin.map(|it| it.0)
+    }
+}
+
+/// jq would round a number of this size.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub(crate) struct HexOrigin(u64);
+
+impl From<HexOrigin> for String {
+    fn from(origin: HexOrigin) -> String {
+        format!("{:016x}", origin.0)
+    }
+}
+
+impl TryFrom<String> for HexOrigin {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<HexOrigin, &'static str> {
+        let origin = u64::from_str_radix(&text, 16).ok().map(HexOrigin);
+        origin
+            .filter(|it| String::from(*it) == text)
+            .ok_or("`origin` must have 16 lowercase hexadecimal digits")
+    }
 }
 
 /// The beginning of the state in the snapshot of a store.
@@ -67,9 +107,7 @@ impl Source {
         if shards.is_some() != (form == Form::Shards) {
             if shards.is_some() { Form::Shards } else { Form::Memory }.check(form)?;
         }
-        let (LogId { term, index }, time, version) =
-            (snapshot.last, snapshot.time, snapshot.membership.version());
-        let head = Head { format: FORMAT, form, cluster: *cluster_id, term, index, time, version, shards };
+        let head = Head::of(*cluster_id, snapshot, form, shards);
         Ok(Source { head, reader })
     }
 
@@ -129,9 +167,9 @@ pub(crate) fn write(
     content: Content<'_>,
     check: &mut dyn FnMut(&mut dyn Read) -> Result<()>,
 ) -> Result<()> {
-    // A restore takes nothing but the version from the members, and recognizes its backup by the id.
+    // A restore takes only the version and the origin from the members, and recognizes its backup by the id.
     let members = Membership::new([(NodeId(1), String::new())])?.with_version(head.version);
-    write_with_members(output, head, members, content, check)
+    write_with_members(output, head, members.with_origin(head.origin()), content, check)
 }
 
 /// With the members of a cluster, the backup counts as a part of its history.

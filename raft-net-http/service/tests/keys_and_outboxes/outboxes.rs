@@ -29,7 +29,7 @@ fn an_operator_sees_and_steers_a_stuck_outbox_while_the_other_one_flows() {
         });
         let events = eventually(|| site.operator(3).waiting_events("mails").ok());
         assert_eq!(Vec::from_iter(events.iter().map(|it| &it.text)), ["1", "2", "3", "4", "5", "6"]);
-        let parts = if form == Form::Shards { 3 } else { 2 };
+        let parts = if form == Form::Shards { 4 } else { 3 };
         assert!(events.iter().all(|it| it.key.starts_with("mails-") && it.key.split('-').count() == parts));
 
         let refusal = |outbox, key| site.operator(1).skip_event(outbox, key).unwrap_err().to_string();

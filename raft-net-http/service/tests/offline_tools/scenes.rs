@@ -211,7 +211,8 @@ async fn r#move() {
     let mut reader = new.follow::<Effect>(Some(before.changes.last_number())).await.unwrap();
     deliver(&new, &received);
     eventually(|| (received.lock().unwrap().len() > 20).then_some(()));
-    assert_eq!(received.lock().unwrap()[20].0, before.effects.feed().last_number().to_string());
+    let origin = received.lock().unwrap()[0].0.split_once('-').unwrap().1.to_owned();
+    assert_eq!(received.lock().unwrap()[20].0, format!("{}-{origin}", before.effects.feed().last_number()));
     sell(&new, &received, 20).await;
     let keys = BTreeSet::from_iter(received.lock().unwrap().iter().map(|(key, _)| key.clone()));
     assert_eq!((keys.len(), received.lock().unwrap().len()), (41, 41));

@@ -14,7 +14,7 @@ fn again<P: Program>(program: fn() -> P, text: impl AsRef<[u8]>) -> Result<Strin
     program().run(&["export", &folder.import(program(), text, "backup")?])
 }
 
-async fn starts<S: 'static, M: Auction>(builder: fn() -> ServiceBuilder<S, M>, text: &str) {
+async fn starts<S: 'static, M: Auction>(builder: fn() -> ServiceBuilder<S, M>, text: &str, key: &str) {
     let (folder, received) = (Folder::new(), Received::default());
     folder.import(builder(), text, "backup").unwrap();
     let raft = folder.restore(builder(), "backup").await;
@@ -25,14 +25,14 @@ async fn starts<S: 'static, M: Auction>(builder: fn() -> ServiceBuilder<S, M>, t
     );
     deliver(&raft, &received);
     let first = crate::support::eventually(|| received.lock().unwrap().first().cloned());
-    assert_eq!(first, ("9".to_owned(), Effect::Outbid { user: "a".to_owned() }));
+    assert_eq!(first, (key.to_owned(), Effect::Outbid { user: "a".to_owned() }));
     raft.node().shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_export_of_format_1_starts_a_cluster() {
-    starts(house::<Price>, MEMORY).await;
-    starts(store::builder::<Disk>, STORE).await;
+    starts(house::<Price>, MEMORY, "9").await;
+    starts(store::builder::<Disk>, STORE, "9").await;
 }
 
 fn variants(text: &str) -> Vec<Vec<u8>> {
@@ -51,6 +51,22 @@ fn variants(text: &str) -> Vec<Vec<u8>> {
         .map(String::into_bytes)
         .chain([utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)])
         .collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_of_format_4_keeps_the_origin() {
+    let with_origin = |text: &str| {
+        text.replacen(r#""format":2"#, r#""format":4"#, 1).replacen(
+            "}}",
+            r#","origin":"00ab456789abcdef"}}"#,
+            1,
+        )
+    };
+    let [memory, stored] = [MEMORY_2, STORE_2].map(with_origin);
+    assert_eq!(again(house::<Price>, &memory).unwrap(), memory);
+    assert_eq!(again(store::builder::<Disk>, &stored).unwrap(), stored);
+    starts(house::<Price>, &memory, "9-00ab456789abcdef").await;
+    starts(store::builder::<Disk>, &stored, "9-00ab456789abcdef").await;
 }
 
 #[test]
@@ -98,7 +114,7 @@ fn an_error_names_the_line_and_the_field() {
         (r#"[5,"Erased"]"#, r#"[9,"Erased"]"#, &["line 7", "the event 9 needs a higher number"]),
         (r#""dropped":0"#, r#""dropped":9"#, &["the event 9 needs a higher number"]),
         (r#"{"end":true}"#, "", &["may be incomplete"]),
-        (r#""format":1"#, r#""format":4,"more":1"#, &["line 1", "format 4"]),
+        (r#""format":1"#, r#""format":5,"more":1"#, &["line 1", "format 5"]),
         (r#""version":2"#, r#""version":3"#, &["line 1", "needs version 3"]),
         (r#""index":10"#, r#""index":0"#, &["line 1", "at least 1"]),
     ];

@@ -217,7 +217,7 @@ impl Protocol {
             peers: peers.collect(),
             term_start: first,
             elected_at: self.now,
-            clock: ClusterClock::starting_at(self.log.last_time()),
+            clock: ClusterClock::starting_at(self.known_time()),
             // Raft §5.2: a new leader sends its first heartbeat immediately.
             next_heartbeat: self.now,
             is_heartbeat_due: false,
@@ -233,7 +233,9 @@ impl Protocol {
         self.set_leader(Some(self.id));
         // Raft §5.4.2, §8: when an entry of the new term is committed, all entries of earlier terms are
         // committed too.
-        if self.append_membership(Amendment::EndFirstLayout).is_ok() {
+        if self.append_membership(Amendment::EndFirstLayout).is_ok()
+            || self.append_membership(Amendment::Origin).is_ok()
+        {
             // That entry takes the place of the no-op.
             return;
         }

@@ -3,7 +3,7 @@
 use super::{progress::Progress, state::Protocol};
 use crate::{
     entry::Payload,
-    membership::{ChangeError, Membership, decision::Decision},
+    membership::{ChangeError, Membership, decision::Decision, digest},
     types::{LogId, NodeId},
 };
 
@@ -21,6 +21,8 @@ pub(super) enum Amendment {
     Upgraded,
     Decision(Decision),
     EndFirstLayout,
+    /// Draws the origin of a new cluster, in the first entry of its first leader.
+    Origin,
 }
 
 impl Protocol {
@@ -35,6 +37,10 @@ impl Protocol {
             Amendment::EndFirstLayout if self.log.last().index < term_start => {
                 now.end_of_first_layout().ok_or(ChangeError::NotReady)?
             }
+            Amendment::Origin if self.is_before_origin() => {
+                now.clone().with_origin(Some(digest([self.elections.random, self.identity.incarnation])))
+            }
+            Amendment::Origin => return Err(ChangeError::NotReady),
             // All further kinds need a final membership.
             _ if !self.is_membership_final() => return Err(ChangeError::InProgress),
             Amendment::Incarnations => self.with_known_incarnations(now.clone()),
@@ -54,6 +60,12 @@ impl Protocol {
         let id = self.append_own(Payload::Membership(Box::new(self.with_size(next))));
         self.update_peers();
         Ok(id)
+    }
+
+    /// Returns whether the log has only the initial members. A leader with such a log knows that no other
+    /// origin, and no command, is committed (Raft §5.4). A backup is compacted, and brings its own origin.
+    fn is_before_origin(&self) -> bool {
+        self.lacks_upgrade_record() && self.log.last().index.0 == 1 && self.log.purged() == LogId::ZERO
     }
 
     /// Returns whether this node leads, does not transfer leadership, and has completed every change.
