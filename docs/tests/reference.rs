@@ -40,7 +40,7 @@ const SETTINGS: [(&str, &str); 12] = [
          pending_write_bytes_max pending_reads_max",
     ),
     ("idempotency keys", "idempotency_key_lifetime idempotency_keys_max idempotency_user_keys_max"),
-    ("the state machine", "command_bytes_max version_max apply_inline skip_panics"),
+    ("the state machine", "command_bytes_max version_max apply_inline skip_panics accept_build"),
     (
         "replication",
         "append_entries_max append_bytes_max inflight_max inflight_bytes_max log_cache_bytes_max",

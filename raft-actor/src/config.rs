@@ -348,6 +348,11 @@ impl Config {
             self.voters == 0 || self.voter_timeout >= self.election_timeout_max,
             "voter_timeout must be at least election_timeout_max",
         );
+        let is_id = |it: &String| it.len() == 8 && it.bytes().all(|it| it.is_ascii_hexdigit());
+        rule(
+            self.accept_build.as_ref().is_none_or(is_id),
+            "accept_build must be the id of a build, which has eight hexadecimal digits",
+        );
         self.check_backups(&mut rule);
         self.check_keys(&mut rule);
         if problems.is_empty() { Ok(()) } else { Err(ConfigError { problems }) }

@@ -1,7 +1,7 @@
 //! Receipts: the entries in which a leader records a hash of each result that it has computed.
 //!
 //! A receipt is a command that begins with [`TAG`]. It has the time of the entry before it, and the state
-//! machine never sees it. The first receipt of a term *announces* that the later entries of that term get one.
+//! machine never sees it. The first receipt of a term *announces* that its later entries get one.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -10,6 +10,7 @@ use crate::{
     entry::{Entry, Payload},
     extensions::{Tagged, tag},
     membership::Membership,
+    stored::decode_exact,
     types::{LogId, LogIndex},
 };
 
@@ -95,6 +96,14 @@ pub(crate) fn results_in(entry: &Entry) -> impl Iterator<Item = EntryResult> + u
     };
     let (index, results) = (entry.id.index.0, receipt.into_iter().flat_map(|it| it.2));
     results.map(move |(distance, hash)| (LogIndex(index.saturating_sub(distance)), u32::from_be_bytes(hash)))
+}
+
+/// Returns the id of the build that has written a receipt, and its results. Unlike [`is_receipt`], this
+/// checks the whole entry, so it suits any log. This is public only for our other crates.
+pub fn read_receipt(entry: &Entry) -> Option<(u32, Vec<(LogIndex, u32)>)> {
+    let Payload::Command(command) = &entry.payload else { return None };
+    let (_, recorder, _): Receipt = is_receipt(entry).then(|| decode_exact(command))??;
+    [OUTPUTS, ROWS].contains(&recorder.version).then(|| (recorder.executable(), results_in(entry).collect()))
 }
 
 /// The first receipt of a term. A state stores the latest one in its membership, because log compaction can

@@ -250,3 +250,19 @@ fn evidence_survives_a_format_without_field_names() {
         assert!(Evidence::from_bytes(b"{").is_err());
     });
 }
+
+#[test]
+fn even_a_learner_with_another_result_fails_health() {
+    let mut nodes = simulate(1, async |simulator| {
+        let cluster = start(simulator, 4).await;
+        let change = raft_actor::MembershipChange::new().demote(NodeId(4));
+        cluster.node(NodeId(1)).change_membership(change).await.unwrap();
+        cluster.sleep(Duration::from_secs(1)).await;
+        evidence(&cluster).await
+    });
+    let mismatch = "build 00000002 on node 4 gets another result for the entry at index 9";
+    for (error, is_working) in [("node 4 cannot read entry 9", true), (mismatch, false)] {
+        status(&mut nodes, 4).replication_error = Some(error.to_owned());
+        assert_eq!(Health::of(&nodes).is_working(), is_working, "{error}");
+    }
+}

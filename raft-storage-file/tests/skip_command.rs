@@ -67,3 +67,21 @@ fn only_the_command_changes_and_a_power_cut_leaves_the_old_or_the_new_log() {
     }
     assert!(old > 0 && new > 0, "{old} old, {new} new");
 }
+
+#[test]
+fn a_command_with_a_recorded_result_stays() {
+    let disk = SimulatedDisk::new();
+    let (mut log, _) = open(&disk).unwrap();
+    // The first command has a result, the cluster has skipped the second, and nobody has applied the third.
+    let mut receipt = command(4, 1, 0);
+    let bytes = [&[5, 1][..], &[0xab; 12], &[2, 3, 0, 0, 0, 9, 2, 0, 0, 0, 0]].concat();
+    receipt.payload = Payload::Command(bytes.into());
+    for write in [vote(1, 1), append((1..=3).map(|it| command(it, 1, 9)).collect()), append(vec![receipt])] {
+        block_on(log.write(&[write])).unwrap();
+    }
+    drop(log);
+    let disk = disk.crash(Unflushed::Kept);
+    assert!(skip(&disk, 1).unwrap_err().contains("build abababab has applied entry 1"));
+    assert!(skip(&disk, 4).unwrap_err().contains("is a receipt"));
+    assert_eq!((skip(&disk, 2), skip(&disk, 3)), (Ok(()), Ok(())));
+}

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     Comparison, Status,
     cause::{self, Cause},
+    problems::is_mismatch,
 };
 use crate::{
     membership::Membership,
@@ -49,6 +50,8 @@ pub struct GroupHealth {
     pub lent_data: BTreeMap<NodeId, NodeId>,
     /// In group 0, the nodes that have got a successor because they made no progress in a data group.
     pub unfit_nodes: BTreeSet<NodeId>,
+    /// The nodes whose build changes an acknowledged result. Even a learner must stop a rolling upgrade.
+    changing_results: BTreeSet<NodeId>,
 }
 
 impl GroupHealth {
@@ -112,19 +115,26 @@ impl GroupHealth {
         for node in &group.awaited_voters {
             group.problems.entry(*node).or_insert(Cause::CatchingUp);
         }
-        let works = |node: &NodeId| group.members.is_voter(*node) && !group.problems.contains_key(node);
-        let cut_off: Vec<_> = all().filter(|it| works(&it.id) && it.unreachable.iter().any(works)).collect();
-        group.problems.extend(cut_off.into_iter().map(|it| (it.id, Cause::Partitioned)));
+        group.find_partitioned(all());
         let replicas =
             all().filter(|it| group.members.contains(it.id) && cause::identity(it, newest).is_none());
         group.comparison = Comparison::of(&replicas.map(|it| (it.id, it.digests.as_slice())).collect());
         for node in group.comparison.divergence.iter().flat_map(|it| &it.odd) {
             group.problems.entry(*node).or_insert(Cause::Diverged);
         }
+        let changes_result = |it: &&Status| it.replication_error.as_deref().is_some_and(is_mismatch);
+        group.changing_results = all().filter(changes_result).map(|it| it.id).collect();
         let full: BTreeSet<NodeId> = all().filter(|it| it.is_log_full).map(|it| it.id).collect();
         group.followed_leader = group.find_followed_leader(all());
         group.is_writable = leader.is_some_and(|leader| group.can_commit(leader, &full));
         group
+    }
+
+    fn find_partitioned<'a>(&mut self, statuses: impl Iterator<Item = &'a Status>) {
+        let works = |node: &NodeId| self.members.is_voter(*node) && !self.problems.contains_key(node);
+        let cut_off: Vec<_> =
+            statuses.filter(|it| works(&it.id) && it.unreachable.iter().any(works)).collect();
+        self.problems.extend(cut_off.into_iter().map(|it| (it.id, Cause::Partitioned)));
     }
 
     /// Only a follower that would start an election forgets a dead leader.
@@ -167,6 +177,7 @@ impl GroupHealth {
         self.members.learners().contains(&node)
             && !self.awaited_voters.contains(&node)
             && !self.members.is_voter(node)
+            && !self.changing_results.contains(&node)
     }
 
     /// Returns how many nodes can stop now, whichever they are, so that the group stays writable. Returns

@@ -95,3 +95,12 @@ impl ProblemKind {
         Alarm::new(impact, self.name(), message)
     }
 }
+
+/// Only the `replication_error` of a node whose result differs from a receipt has these words.
+pub(crate) const OTHER_RESULT: &str = "gets another result for the entry";
+
+/// Returns whether a `replication_error` reports a result that differs from its receipt. Such a text quotes
+/// no data, and has its own remedy.
+pub fn is_mismatch(error: &str) -> bool {
+    error.starts_with("build ") && error.contains(OTHER_RESULT)
+}

@@ -7,7 +7,10 @@ use std::{
 };
 
 use clap::{Arg, ArgMatches, Command};
-use raft_actor::{internal::ProblemKind, types::LogIndex};
+use raft_actor::{
+    internal::{ProblemKind, is_mismatch},
+    types::LogIndex,
+};
 use raft_actor_client::Operator;
 
 use crate::{
@@ -56,7 +59,11 @@ fn was_applied(operator: &Operator, timeout: Duration) -> Result<bool, Failure> 
     let began = Instant::now();
     while began.elapsed() < timeout {
         let (cluster, health) = operator.cluster_health()?;
-        if cluster.leader.and_then(|leader| cluster.nodes.get(&leader)?.status.as_ref()).is_some() {
+        if let Some(leader) = cluster.leader.and_then(|leader| cluster.nodes.get(&leader)?.status.as_ref()) {
+            // No confirmation would help.
+            if let Some(mismatch) = leader.replication_error.as_ref().filter(|it| is_mismatch(it)) {
+                return Err(Failure::Refused(mismatch.clone()));
+            }
             return Ok(health.problems.iter().any(|it| it.name == ProblemKind::ReplayFailed.name()));
         }
         thread::sleep(RETRY_INTERVAL);

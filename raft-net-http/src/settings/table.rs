@@ -220,6 +220,10 @@ table! {
     optional("skip_panics", "false") => skip_panics: values.parse(name, parse_bool),
         "Fail a command on which the application panics, instead of stopping the node. Use the same value\n\
          on every node. By default, this is true in a Service, and false in any other program.";
+    optional("accept_build", "3fa9c2d1")
+        => accept_build: Some(values.text(name)).filter(|id| !id.is_empty()),
+        "Id of a build that may change acknowledged results: it does not check what other builds have\n\
+         recorded. Every other build ignores this. A node logs the id as `build` when it starts.";
     new("append_entries_max", "4096") => append_entries_max: values.number(name, 0),
         "Maximum number of entries in one AppendEntries message. At least 1.";
     new("append_bytes_max", "1048576") => append_bytes_max: values.number(name, 0),

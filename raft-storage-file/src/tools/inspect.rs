@@ -12,6 +12,7 @@ use std::{
 
 use raft_actor::{
     entry::{Entry, Payload},
+    internal::read_receipt,
     storage::StorageError,
     types::{ClusterId, GroupId, HardState, LogId, LogIndex, NodeId, Term},
 };
@@ -426,13 +427,19 @@ fn dump_record(path: &Path, offset: u64, record: &record::Record, each: Each<'_>
 
 fn dump_entry(path: &Path, offset: u64, entry: &Entry, each: Each<'_>) {
     let command = if let Payload::Command(command) = &entry.payload { Some(&command[..]) } else { None };
-    each(record_of(path, offset, entry), command);
+    each(record_of(path, offset, entry), command.filter(|_| read_receipt(entry).is_none()));
 }
 
 fn record_of(path: &Path, offset: u64, entry: &Entry) -> Record {
     let (kind, payload) = match &entry.payload {
         Payload::Noop => ("no-op", String::new()),
-        Payload::Command(command) => ("command", command.iter().map(|byte| format!("{byte:02x}")).collect()),
+        Payload::Command(command) => match read_receipt(entry) {
+            Some((build, results)) => {
+                let results = results.iter().map(|(index, hash)| format!(" {index}:{hash:08x}"));
+                ("receipt", format!("of build {build:08x}{}", String::from_iter(results)))
+            }
+            None => ("command", command.iter().map(|byte| format!("{byte:02x}")).collect()),
+        },
         Payload::Membership(membership) => ("membership", format!("{membership:?}")),
     };
     Record::Entry { file: path.to_owned(), offset, index: entry.id.index, term: entry.id.term, kind, payload }
@@ -641,9 +648,9 @@ pub enum Record {
         offset: u64,
         index: LogIndex,
         term: Term,
-        /// "no-op", "command" or "membership".
+        /// "no-op", "command", "receipt" or "membership".
         kind: &'static str,
-        /// A command in hexadecimal, or a membership as text.
+        /// A command in hexadecimal, or a receipt or a membership as text.
         payload: String,
     },
     /// A damaged place.

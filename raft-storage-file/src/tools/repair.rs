@@ -27,6 +27,8 @@ use std::{
 
 use bytes::Bytes;
 use raft_actor::{
+    entry::Entry,
+    internal::read_receipt,
     storage::StorageError,
     types::{HardState, LogId, LogIndex},
 };
@@ -328,8 +330,8 @@ pub struct Skipped {
 /// # Errors
 ///
 /// [`StorageError::Refused`] if the directory is in use, if the log has no command at `index`, or if a
-/// snapshot covers that index, because then the node does not apply the command again. Damage is reported as
-/// when a node opens the log.
+/// snapshot covers that index, because then the node does not apply the command again. Also if a receipt
+/// records the command's result. Damage is reported as when a node opens the log.
 pub fn skip_command(
     disk: &Arc<dyn Disk>,
     folder: &Path,
@@ -354,12 +356,22 @@ pub fn skip_command(
     // This locks the directory until the function returns.
     let log = LockedLog::open_for_tool(disk.clone(), log, &meta)?.check()?;
     check_skippable(&*disk, &found, index)?;
-    let frames = &log.scan.index.frames;
-    let frame = frames.iter().find(|frame| frame.first <= index && index <= frame.last());
-    let segment = frame.and_then(|frame| log.segments.iter().find(|it| it.header.id == frame.segment_id));
-    let (Some(frame), Some(segment)) = (frame, segment) else {
+    let frames = log.scan.index.frames.iter().filter(|frame| index <= frame.last());
+    let mut frames = frames
+        .filter_map(|frame| Some((frame, log.segments.iter().find(|it| it.header.id == frame.segment_id)?)))
+        .peekable();
+    let Some(&(frame, segment)) = frames.peek().filter(|(frame, _)| frame.first <= index) else {
         return no_entry(index, log.scan.index.purged.index, log.scan.index.last().index);
     };
+    for (frame, segment) in frames {
+        let (header, bytes) = read_frame(segment, frame.offset)?;
+        let entries = frame::decode_entries(&header, bytes);
+        let entries = entries.map_err(|_| segment.corrupt(frame.offset, "an entry is unreadable"))?;
+        entries
+            .iter()
+            .filter(|it| it.id.index <= frame.last())
+            .try_for_each(|it| check_receipt(it, index))?;
+    }
     let applied: LogId = last_applied(&disk, &layout, &meta);
     let (skipped, bytes) = frame_without_command(segment, frame.offset, index, applied)?;
     replace_frame(&*disk, &layout, segment, frame.offset, &bytes)?;
@@ -381,8 +393,32 @@ fn check_skippable(disk: &dyn Disk, found: &DataFolder, index: LogIndex) -> Resu
     Ok(())
 }
 
+/// Fails if `entry` is a receipt that is at `index`, or that has a result for the entry there.
+fn check_receipt(entry: &Entry, index: LogIndex) -> Result<(), StorageError> {
+    match read_receipt(entry) {
+        Some(_) if entry.id.index == index => {
+            refuse(format!("entry {} is a receipt, so it is not a command", entry.id))
+        }
+        Some((build, results)) if results.iter().any(|(of, hash)| *of == index && *hash != 0) => {
+            refuse(format!(
+                "build {build:08x} has applied entry {index} and recorded its result, so a client may have \
+                 seen it succeed; start that build, which loses nothing"
+            ))
+        }
+        _ => Ok(()),
+    }
+}
+
 fn no_entry<T>(index: LogIndex, purged: LogIndex, last: LogIndex) -> Result<T, StorageError> {
     refuse(format!("the log has no entry {index}; it contains the entries {} to {last}", purged.next()))
+}
+
+fn read_frame(segment: &Segment, offset: u64) -> Result<(FrameHeader, Vec<u8>), StorageError> {
+    let block = segment.read(offset, BLOCK_BYTES).map_err(segment.unreadable(offset))?;
+    let header = FrameHeader::decode(&block[..HEADER_BYTES], segment.position(offset));
+    let header = header.ok_or_else(|| segment.corrupt(offset, "there is no valid frame"))?;
+    let bytes = segment.read(offset, header.extent()).map_err(segment.unreadable(offset))?;
+    Ok((header, bytes))
 }
 
 /// Reads the frame at `offset`, and replaces the command at `index`.
@@ -392,10 +428,7 @@ fn frame_without_command(
     index: LogIndex,
     applied: LogId,
 ) -> Result<(Skipped, Vec<u8>), StorageError> {
-    let block = segment.read(offset, BLOCK_BYTES).map_err(segment.unreadable(offset))?;
-    let header = FrameHeader::decode(&block[..HEADER_BYTES], segment.position(offset));
-    let header = header.ok_or_else(|| segment.corrupt(offset, "there is no valid frame"))?;
-    let mut bytes = segment.read(offset, header.extent()).map_err(segment.unreadable(offset))?;
+    let (header, mut bytes) = read_frame(segment, offset)?;
     let skipped = frame::skip_command(&mut bytes, segment.position(offset), &header, index);
     let (id, command) = skipped.map_err(StorageError::Refused)?;
     Ok((Skipped { id, command, was_applied: id <= applied }, bytes))

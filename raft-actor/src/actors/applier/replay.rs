@@ -1,7 +1,7 @@
 //! Applies a stored log without a node, with the same code as the applier.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, BTreeSet, VecDeque},
     io,
     panic::{AssertUnwindSafe, catch_unwind},
 };
@@ -15,10 +15,11 @@ use crate::{
     entry::{Entry, Payload, SnapshotMeta, SnapshotView},
     error::{panic_message, wording::PANICKED},
     membership::{Membership, decision::Verdict},
+    receipt::{Recorder, results_in},
     state_machine::{
         Encoding, Records, StateMachineError, guarded, position_in, position_record, take_failed_outside,
     },
-    types::LogId,
+    types::{LogId, LogIndex, Term},
 };
 
 /// A state machine, and the entries that its state contains.
@@ -27,6 +28,22 @@ pub struct Replayer {
     contained: SnapshotMeta,
     skips: Skips,
     results: Results,
+    receipts: Receipts,
+}
+
+/// What the log says about the first application of its entries.
+#[derive(Default)]
+struct Receipts {
+    recorders: BTreeMap<Term, Recorder>,
+    /// The last entry that was searched for receipts.
+    searched: LogId,
+    /// The last entry with a recorded result.
+    covered: LogIndex,
+    /// The index of each decision to skip a command, and that of the command.
+    skips: BTreeMap<LogIndex, LogIndex>,
+    /// The executables that have led the terms of the applied commands.
+    builds: BTreeSet<u32>,
+    has_unrecorded: bool,
 }
 
 /// A command of the application that a [`Replayer`] has applied.
@@ -54,7 +71,7 @@ impl Replayer {
         let contained = position_in(&machine.load_records()?.unwrap_or_default())?;
         let skips = Skips::new(machine.machine_type(), &contained.membership);
         let results = Results::new(machine.machine_type().recorder());
-        Ok(Replayer { machine, contained, skips, results })
+        Ok(Replayer { machine, contained, skips, results, receipts: Receipts::default() })
     }
 
     /// Describes the state, like a snapshot.
@@ -74,8 +91,58 @@ impl Replayer {
 
     /// Skips the command that a later membership in the log has decided to skip.
     pub fn follow(&mut self, membership: &Membership) {
-        let decision = membership.decision().filter(|it| it.verdict == Verdict::Skipped);
-        decision.into_iter().for_each(|decision| self.skips.add(decision));
+        if let Some(decision) = membership.decision().filter(|it| it.verdict == Verdict::Skipped) {
+            self.receipts.skips.insert(decision.at, decision.subject());
+            self.skips.add(decision);
+        }
+    }
+
+    /// Makes an entry fail if another build has recorded another result for it.
+    pub fn check_results(&mut self) {
+        self.results.halts = true;
+    }
+
+    /// Notes the receipts among the next entries, or among those that follow the searched ones.
+    pub fn look_ahead(&mut self, entries: &[Entry]) {
+        let Some(own) = self.machine.machine_type().recorder() else { return };
+        let receipts: &mut Receipts = &mut self.receipts;
+        receipts
+            .recorders
+            .extend(self.contained.membership.announcement().map(|it| (it.id.term, it.recorder)));
+        for (entry, recorder) in entries.iter().filter_map(|it| Some((it, Recorder::of(it)?))) {
+            receipts.recorders.insert(entry.id.term, recorder);
+            // If an operator skips an applied command, the nodes apply the later ones again without it.
+            let skipped = receipts.skips.range(entry.id.index..).map(|(_, command)| *command).min();
+            for (index, hash) in results_in(entry) {
+                receipts.covered = receipts.covered.max(index);
+                if skipped.is_none_or(|it| index <= it) && (recorder == own || own.checks(recorder)) {
+                    self.results.expected.insert(index, if recorder == own { 0 } else { hash });
+                }
+            }
+        }
+        if let Some(last) = entries.last().filter(|it| it.id.index > receipts.searched.index) {
+            receipts.searched = last.id;
+        }
+    }
+
+    /// Returns the entry after which the search must continue, if one of the next entries lacks its receipt.
+    pub fn awaits_receipt(&self, next: &[Entry]) -> Option<LogIndex> {
+        let own: Recorder = self.machine.machine_type().recorder()?;
+        let Receipts { recorders, searched, covered, .. } = &self.receipts;
+        let last: LogId = next.iter().rfind(|it| !self.results.is_receipt(it) && own.has_result(it))?.id;
+        (recorders.contains_key(&last.term) && *covered < last.index && searched.term == last.term)
+            .then_some(searched.index)
+    }
+
+    /// Returns the ids of the builds that have applied the commands first, as far as the log names them.
+    pub fn builds(&self) -> impl Iterator<Item = String> {
+        self.receipts.builds.iter().map(|id| format!("{id:08x}"))
+    }
+
+    /// Returns whether receipts vouch for the whole state. Outputs can hide a change, unlike rows.
+    pub fn is_verified(&self) -> bool {
+        let has_rows: bool = self.machine.machine_type().recorder().is_some_and(Recorder::has_rows);
+        has_rows && self.results.halts && !self.receipts.has_unrecorded
     }
 
     /// Applies the next entries with at least this version in force. Also reports the commands before a
@@ -86,6 +153,12 @@ impl Replayer {
         version: u32,
         report: &mut dyn FnMut(Replayed<'a>),
     ) -> Result<(), ReplayFailure<'a>> {
+        let is_command =
+            |it: &&Entry| matches!(it.payload, Payload::Command(_)) && !self.results.is_receipt(it);
+        for Entry { id, .. } in entries.iter().filter(is_command) {
+            self.receipts.builds.extend(self.receipts.recorders.get(&id.term).map(|it| it.executable()));
+            self.receipts.has_unrecorded |= !self.results.expected.contains_key(&id.index);
+        }
         let (mut position, part) = (0, self.machine.machine_type().application_part);
         let mut batches = entries.split_inclusive(|entry| matches!(entry.payload, Payload::Membership(_)));
         let applied = batches.try_for_each(|batch| self.apply_batch(batch, version));
@@ -136,12 +209,14 @@ impl Replayer {
             Payload::Command(command) => Some(command),
             _ => None,
         });
+        let differs: bool = turn.results.halts && turn.results.mismatch.is_some();
         let reason = match outcome {
             Ok(Ok(())) if turn.is_complete => {
                 (contained.last, contained.time) = turn.last;
                 (contained.membership_log_id, contained.membership) = membership;
                 return Ok(());
             }
+            _ if differs => describe_mismatch(self.receipts.recorders.get(&id.term)),
             Ok(Ok(())) => "`apply_batch` has returned before the end of its batch".to_owned(),
             Ok(Err(error)) if turn.is_unreadable => {
                 let cause = command.and_then(|it| (machine_type.check_command)(it).err());
@@ -150,7 +225,8 @@ impl Replayer {
             Ok(Err(error)) => error.to_string(),
             Err(panic) => format!("{PANICKED}: {}", panic_message(&*panic)),
         };
-        let is_cause = turn.is_unreadable || (turn.in_progress.is_some() && !take_failed_outside());
+        let is_cause =
+            differs || turn.is_unreadable || (turn.in_progress.is_some() && !take_failed_outside());
         let command = command.filter(|_| is_cause).and_then(|it| (machine_type.application_part)(it));
         Err(ReplayFailure { id, command, reason })
     }
@@ -165,4 +241,13 @@ impl Replayer {
         let view = guarded(|| self.machine.snapshot())?;
         Ok(view.map(|view| with_read_back(view, self.machine.machine_type().check_snapshot)))
     }
+}
+
+fn describe_mismatch(recorder: Option<&Recorder>) -> String {
+    let build: u32 = recorder.map_or(0, |it| it.executable());
+    format!(
+        "this build gets another result than build {build:08x}, which has applied it first; put the changed \
+         rule behind `at.version`, or let that build write a backup with --until and --out, and continue \
+         with --from; --against lists all differences"
+    )
 }

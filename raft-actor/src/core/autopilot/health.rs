@@ -120,7 +120,9 @@ impl Health {
         for node in view.membership().nodes() {
             self.update(view, node, |activity, peer| {
                 let (before, measured_at) = activity.left_behind;
-                let added = if advances { view.now().since(measured_at) } else { Duration::ZERO };
+                // The build is at fault, and a replacement would let the rolling upgrade continue.
+                let counts: bool = advances && !(peer.has_mismatch && view.responds(node));
+                let added = if counts { view.now().since(measured_at) } else { Duration::ZERO };
                 activity.left_behind =
                     (before.saturating_add(added).min(activity.silence(view, peer)), view.now());
             });

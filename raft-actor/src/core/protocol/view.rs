@@ -25,6 +25,8 @@ pub(crate) struct Follower {
     pub(crate) is_ready: bool,
     /// Whether it declines leadership, as it does while its log is full.
     pub(crate) is_blocked: bool,
+    /// Whether its build gets another result than a receipt records.
+    pub(crate) has_mismatch: bool,
     /// Whether it has [much to apply](super::backlog).
     pub(crate) is_behind: bool,
     /// Whether it lacks at most `promotion_lag_max` committed entries.
@@ -82,6 +84,7 @@ impl Protocol {
             only_empty: peer.only_empty,
             is_ready: self.is_ready(peer),
             is_blocked: peer.readiness.is_blocked(),
+            has_mismatch: peer.has_mismatch(),
             is_behind: self.is_peer_behind(peer),
             is_close,
             is_intact: !(is_rebuilding || peer.is_disconnected || peer.is_fenced),

@@ -4,6 +4,7 @@ use super::Raft;
 use crate::{
     membership::decision::ApplyFailure,
     receipt::{Mismatch, Recorder},
+    status::problems::OTHER_RESULT,
 };
 
 impl Raft {
@@ -19,8 +20,9 @@ impl Raft {
     pub(crate) fn describe_mismatch(&self, Mismatch { entry, recorded_by }: Mismatch, halts: bool) -> String {
         let (node, index) = (self.protocol.id(), entry.index);
         let own: u32 = self.protocol.recorder().map_or(0, Recorder::executable);
+        let place: String = self.protocol.group().map(|it| format!(" of group {it}")).unwrap_or_default();
         let problem = format!(
-            "build {own:08x} on node {node} gets another result for the entry at index {index} than build \
+            "build {own:08x} on node {node} {OTHER_RESULT} at index {index}{place} than build \
              {recorded_by:08x}, which has applied it first"
         );
         let remedy =

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::future::try_join_all;
 use raft_actor::{
+    internal::is_mismatch,
     status::{Cause, Evidence, Health, Impact},
     types::GroupId,
 };
@@ -49,6 +50,11 @@ impl Readiness {
 /// would take all nodes out of service together.
 async fn read_all(process: &Process) -> Result<(), String> {
     let (id, evidence) = (process.id(), process.evidence().await);
+    // A build that changes results must not pass a rolling upgrade, even if its other groups work.
+    let mut errors = evidence.groups.values().filter_map(|it| it.replication_error.as_ref());
+    if let Some(mismatch) = errors.find(|it| is_mismatch(it)) {
+        return Err(format!("{}: {mismatch}", Cause::CannotReplicate.name()));
+    }
     let health = Health::of(&[(id, evidence.clone())].into());
     // This route is public, so it leaves the details to one that needs a role.
     let see_more = |problem: &str| format!("{problem}; run `raftctl health`");

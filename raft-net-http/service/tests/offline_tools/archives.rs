@@ -202,7 +202,10 @@ async fn turning_it_on_saves_a_backup_and_its_files_expire_with_the_setting_off(
     eventually(|| (count("backup") == 2).then_some(()));
     node.file([bid("vase", "a", 100)]).await;
     node.raft.write(bid("vase", "b", 200)).await.unwrap();
-    eventually(|| node.get("/metrics").contains("raft_archive_unsaved_entries 1").then_some(()));
+    // The bid and its receipt are unsaved, and perhaps the receipt of the first bid.
+    let is_unsaved =
+        |count: u8| node.get("/metrics").contains(&format!("raft_archive_unsaved_entries {count}"));
+    eventually(|| (is_unsaved(2) || is_unsaved(3)).then_some(()));
     node.stop().await;
     assert!(count("log") >= 2);
     let flags = [off, ("backup_interval", "1s"), ("backup_keep", "1")];
@@ -331,4 +334,25 @@ async fn a_purge_right_after_a_start_waits_for_the_archive() {
         assert!(!named(&folder.path("backups/archive"), "log").is_empty());
         node.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_named_build_writes_a_backup_with_a_changed_result() {
+    let folder = Folder::new();
+    record(&folder, house::<Buggy>(), "a").await;
+    let (backups, old, out) = (folder.path("backups"), folder.path("old.jsonl"), folder.path("out"));
+    let lines = house::<Buggy>().run(&["replay", &backups]).unwrap();
+    fs::write(&old, &lines).unwrap();
+    let changed = values(&lines)[3]["index"].as_u64().unwrap();
+    let replay = |flags: &[&str]| house::<Fee>().run(&[&["replay", &backups], flags].concat());
+    // The receipt follows the last entry of the replay.
+    let until = (changed + 1).to_string();
+    let undo = |flags: &[&str]| replay(&[&["--until", &until, "--out", &out], flags].concat());
+    for flags in [&[][..], &["--other-build"]] {
+        assert_refused(undo(flags), &[&format!("index {changed}, "), "another result than build"]);
+    }
+    assert_refused(undo(&["--accept-build", "previous"]), &["names another build"]);
+    undo(&["--accept-build", &raft_service::raft_actor::internal::build_id()]).unwrap();
+    assert_refused(replay(&["--against", &old]), &["1 of 5 commands"]);
+    assert_eq!(results(&replay(&["--new-version"]).unwrap()), json!([null, null, true, "22", "a"]));
 }

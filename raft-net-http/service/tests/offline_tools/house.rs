@@ -136,7 +136,7 @@ impl Schema for Naive {
     }
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Buggy(u64);
 
 impl Schema for Buggy {
@@ -144,6 +144,20 @@ impl Schema for Buggy {
 
     fn new(_: Position, cents: u64) -> Buggy {
         Buggy(cents)
+    }
+
+    fn cents(&self) -> u64 {
+        self.0
+    }
+}
+
+/// A changed rule without a new version: it keeps a tenth of each price.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Fee(u64);
+
+impl Schema for Fee {
+    fn new(_: Position, cents: u64) -> Fee {
+        Fee(cents - cents / 10)
     }
 
     fn cents(&self) -> u64 {

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use raft_actor::{
     backup::{BackupReader, Header},
     entry::{Entry, Payload, SnapshotMeta},
-    internal::{AppliedEntries, build_id, offline::write_backup},
+    internal::{AppliedEntries, build_id, offline::write_backup, read_receipt},
     membership::Membership,
     types::{LogId, LogIndex},
 };
@@ -57,7 +57,7 @@ impl Batch {
         for entry in read.entries.iter() {
             postcard::to_io(entry, &mut self.entries).map_err(io::Error::other)?;
             (self.last.last, self.last.time) = (entry.id, entry.time);
-            if matches!(entry.payload, Payload::Command(_)) {
+            if is_command(entry) {
                 self.head.last_command = entry.id.index;
             }
         }
@@ -68,6 +68,10 @@ impl Batch {
             }
         }
         Ok(())
+    }
+
+    pub(super) fn ends_with_command(&self) -> bool {
+        self.head.last_command == self.last.last.index
     }
 
     /// `now_ms` dates a file without marks.
@@ -142,6 +146,11 @@ impl<'a> Opened<'a> {
             false => Err(invalid("its entries are not consecutive")),
         }
     }
+}
+
+/// A receipt changes no state.
+pub(super) fn is_command(entry: &Entry) -> bool {
+    matches!(entry.payload, Payload::Command(_)) && read_receipt(entry).is_none()
 }
 
 fn invalid(problem: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {

@@ -10,7 +10,7 @@ use std::{
 };
 
 use raft_actor::{
-    entry::{Entry, Payload, SnapshotMeta},
+    entry::{Entry, SnapshotMeta},
     membership::Membership,
     types::{ClusterTime, LogId, LogIndex},
 };
@@ -18,7 +18,7 @@ use raft_actor::{
 pub use super::timeline::parse_time;
 use super::{
     coverage::Coverage,
-    file::Opened,
+    file::{Opened, is_command},
     history::{Histories, History, Writers, members_in, visit},
     name::FileName,
     timeline::{Mark, Moment, Timeline, shown},
@@ -40,6 +40,8 @@ pub struct Archive {
     named: Option<Start>,
     /// The files that are not known to be unreadable, ordered by their first entries.
     files: Vec<FileName>,
+    /// The argument and the result of the last peek, so that a replay reads each file once.
+    peeked: Option<(LogIndex, (LogId, Vec<Entry>))>,
     /// The last entry in any name.
     pub end: LogIndex,
     pub warnings: Vec<String>,
@@ -110,7 +112,7 @@ impl Archive {
         starts.sort_by_key(|start| start.index);
         let ends = files.iter().map(|name| name.last).chain(starts.iter().map(|start| start.index));
         let end: LogIndex = ends.max().unwrap_or_default();
-        Ok(Archive { backups, archive, starts, named, files, end, warnings: Vec::new() })
+        Ok(Archive { backups, archive, starts, named, files, peeked: None, end, warnings: Vec::new() })
     }
 
     /// Returns the last entry that is known to precede a time, and a sentence that says so.
@@ -156,7 +158,7 @@ impl Archive {
         while last < next.index {
             let entries = self.file_after(last).map(|(_, entries)| entries).unwrap_or_default();
             let mut between = entries.iter().filter(|it| it.id.index > last && it.id.index <= next.index);
-            let is_idle: bool = between.all(|entry| !matches!(entry.payload, Payload::Command(_)));
+            let is_idle: bool = !between.any(is_command);
             last = entries.last().filter(|_| is_idle).map(|entry| entry.id.index).ok_or_else(|| {
                 format!(
                     "no node has noted the times of the entries from {} to {}, between {} and {}; choose one \
@@ -252,8 +254,18 @@ impl Archive {
         Ok(entries.split_off(usize::from(shared.is_some())))
     }
 
+    /// Returns the entries of a file that has the one after `index`, without checking its history.
+    pub fn peek_after(&mut self, index: LogIndex) -> Option<&[Entry]> {
+        let file: (LogId, Vec<Entry>) = self.file_after(index)?;
+        let (_, (_, entries)) = self.peeked.insert((index, file));
+        Some(entries)
+    }
+
     /// Reads the intact file that has the entry after `index`, and reaches furthest.
     fn file_after(&mut self, index: LogIndex) -> Option<(LogId, Vec<Entry>)> {
+        if let Some((_, file)) = self.peeked.take_if(|(after, _)| *after == index) {
+            return Some(file);
+        }
         loop {
             let begun: &[FileName] = &self.files[..self.files.partition_point(|it| it.first <= index.next())];
             let name: FileName = *begun.iter().filter(|it| it.last > index).max_by_key(|it| it.last)?;

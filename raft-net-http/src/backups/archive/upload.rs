@@ -29,6 +29,9 @@ const FILE_BYTES: usize = 8 << 20;
 /// The log stores no writes while it reads.
 const READ_BYTES: u64 = 256 << 10;
 
+/// A leader appends a receipt within 100 ms after it has applied a command.
+const RECEIPT_WAIT: Duration = Duration::from_millis(150);
+
 /// The longest pause after an error.
 const RETRY_MAX: Duration = Duration::from_secs(10);
 
@@ -93,6 +96,10 @@ impl Upload<'_> {
     fn upload(&mut self, is_stopping: bool) -> io::Result<bool> {
         let Some(writer) = self.writer else { return Ok(false) };
         if self.pending.is_none() && self.read(is_stopping)? {
+            let lacks_receipt = |it: &Batch| it.ends_with_command() && it.entries.len() < FILE_BYTES;
+            if is_stopping && self.batch.as_ref().is_some_and(|(batch, _)| lacks_receipt(batch)) {
+                thread::sleep(RECEIPT_WAIT);
+            }
             // The last mark dates the newest entries.
             mark(self.archiver, self.runtime);
             self.read(is_stopping)?;

@@ -12,8 +12,8 @@ use raft_actor::{
 };
 
 use super::{
-    Loss, Repaired, Skipped, cannot_repair, check_skippable, last_applied, lock_log, no_entry, own_log,
-    put_aside, refuse, shared, snapshots::Snapshots,
+    Loss, Repaired, Skipped, cannot_repair, check_receipt, check_skippable, last_applied, lock_log, no_entry,
+    own_log, put_aside, refuse, shared, snapshots::Snapshots,
 };
 use crate::{
     disk::Disk,
@@ -135,6 +135,12 @@ pub(super) fn skip_command(
     check_skippable(&**disk, found, index)?;
     if index <= state.purged.index || state.last < index {
         return no_entry(index, state.purged.index, state.last);
+    }
+    let mut next: LogIndex = index;
+    while next <= state.last {
+        let entries: Entries = shared.read(member.key, next, state.last, 1 << 20)?;
+        entries.iter().try_for_each(|entry| check_receipt(entry, index))?;
+        next.0 += entries.len() as u64;
     }
     let entry: Entry = shared.read(member.key, index, index, 0)?[0].clone();
     let id = entry.id;

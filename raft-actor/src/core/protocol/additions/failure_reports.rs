@@ -42,6 +42,17 @@ pub(super) struct Report {
     /// Whether the message also has [`Upgraded`].
     #[serde(skip)]
     pub(super) is_upgraded: bool,
+    /// Whether it also has [`HasMismatch`].
+    #[serde(skip)]
+    has_mismatch: bool,
+}
+
+/// The sender gets another result than a receipt records.
+#[derive(Serialize, Deserialize)]
+struct HasMismatch;
+
+impl Tagged for HasMismatch {
+    const TAG: u32 = tag::MISMATCH;
 }
 
 impl Tagged for Inquiry {
@@ -77,6 +88,10 @@ impl Progress {
     pub(super) fn has_failed(&self) -> bool {
         self.report.as_ref().is_some_and(|report| report.failure.is_some())
     }
+
+    pub(super) fn has_mismatch(&self) -> bool {
+        self.report.as_ref().is_some_and(|report| report.has_mismatch)
+    }
 }
 
 impl Protocol {
@@ -92,8 +107,9 @@ impl Protocol {
         } else if let Some(report) = extensions.get::<Report>().filter(|report| report.term == term)
             && let Some(peer) = self.leadership_mut().and_then(|leadership| leadership.peers.get_mut(&from))
         {
-            peer.report =
-                Some(Box::new(Report { is_upgraded: extensions.contains(tag::UPGRADED), ..report }));
+            let [is_upgraded, has_mismatch] =
+                [tag::UPGRADED, tag::MISMATCH].map(|it| extensions.contains(it));
+            peer.report = Some(Box::new(Report { is_upgraded, has_mismatch, ..report }));
             // The followers need not wait for this leader to apply what another node has applied.
             self.commit_to(progress.as_ref().map_or(LogIndex(0), |it| it.applied.min(self.commit_index)));
         } else {
@@ -135,7 +151,7 @@ impl Protocol {
 
     /// Called with each acknowledgement, so that a decision waits for no heartbeat.
     pub(super) fn report_if_waiting(&mut self, leader: NodeId) {
-        if self.is_decision_pending() {
+        if self.is_decision_pending() || self.mismatch().is_some() {
             self.send_report(leader);
         }
     }
@@ -151,6 +167,7 @@ impl Protocol {
         extensions.set(Some(value));
         extensions.set(self.config.skips_panics().then_some(&progress));
         extensions.set(self.receipts.is_in_node.then_some(&Upgraded));
+        extensions.set(self.mismatch().map(|_| &HasMismatch));
         self.effects.push(Effect::Send { to, message: Message::Extension(extensions) });
     }
 
@@ -165,6 +182,7 @@ impl Protocol {
             touched: self.last_touched(),
             releases: Releases::new(),
             is_upgraded: true,
+            has_mismatch: self.mismatch().is_some(),
             failure: self.halt().map(|(failure, _)| failure.clone()),
         }
     }
@@ -176,6 +194,7 @@ impl Protocol {
         let is_due = |peer: &Progress| is_waiting || peer.report.is_none() || peer.has_failed();
         let asks = |peer: &Progress| {
             has_failure
+                || peer.has_mismatch()
                 || (self.config.skips_panics() && is_due(peer))
                 || (peer.report.is_none() && self.lacks_upgrade_record())
         };

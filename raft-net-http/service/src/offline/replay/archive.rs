@@ -6,10 +6,7 @@ use raft_actor::{
     ClusterId, LogIndex,
     backup::{BackupReader, Header},
     entry::Payload,
-    internal::{
-        build_id,
-        offline::{Replayer, contains_skipped},
-    },
+    internal::offline::{Replayer, contains_skipped},
 };
 use raft_net_http::internal::{Archive, Heads, Start};
 
@@ -47,24 +44,12 @@ impl Replay<'_> {
     fn use_archive(&mut self, archive: &mut Archive) -> Result<String> {
         let (last, choice) = self.choose_last(archive)?;
         let (start, heads) = self.choose_start(archive, last)?;
-        let others = Vec::from_iter(heads.builds.iter().map(String::as_str).filter(|it| *it != build_id()));
-        if !others.is_empty() {
-            let problem = format!(
-                "the nodes have applied these entries with the build {}, and this one, {}, can give \
-                 them other results",
-                others.join(", "),
-                build_id()
-            );
-            if self.output.is_some() && !self.options.other_build {
-                return Err(format!("{problem}; if it has the same rules, add --other-build").into());
-            }
-            archive.warnings.extend(self.comparison.is_none().then_some(problem));
-        }
         let mut replayer: Replayer = self.replayer(false)?;
         let restored = self.restore_start(archive, &start, &mut replayer);
         let cluster: ClusterId = restored.map_err(|error| format!("cannot read {}: {error}", start.name))?;
         heads.skips.iter().for_each(|skip| replayer.follow(skip));
         self.apply_archive(archive, &heads, &mut replayer, last)?;
+        archive.warnings.extend(self.check_builds(&replayer, &heads.builds)?);
         let summary = format!("{choice}\napplied {} commands after {}", self.commands, start.name);
         let view = replayer.snapshot()?;
         if let (Some(output), Some(path)) = (self.output.take(), &self.options.out) {
@@ -134,7 +119,7 @@ impl Replay<'_> {
         let lists: bool = self.output.is_none();
         let mut progress = Progress::new("replaying", !lists || is_output_redirected());
         let first: LogIndex = replayer.contained().last.index;
-        let version: u32 = if self.options.new_version { self.version } else { 0 };
+        let version: u32 = self.prepare(replayer);
         while replayer.contained().last.index < last {
             progress.show(replayer.contained().last.index.0 - first.0, last.0 - first.0);
             let (entries, mut applied) =
@@ -144,12 +129,17 @@ impl Replay<'_> {
                     check_version(members.version(), self.version)?;
                 }
             }
+            replayer.look_ahead(&entries);
+            while let Some(later) = replayer.awaits_receipt(&entries).and_then(|it| archive.peek_after(it)) {
+                replayer.look_ahead(later);
+            }
             let result = replayer.apply(&entries, version, &mut |command| applied.push(command));
             self.commands += applied.len() as u64;
             for command in applied.into_iter().filter(|_| lists) {
                 self.print(None, Some(&pack(&heads.time_of(command.id.index))), command)?;
             }
             result.map_err(explain)?;
+            self.check_builds(replayer, &heads.builds)?;
         }
         Ok(())
     }
