@@ -533,7 +533,8 @@ impl<S: BatchStateMachine> Node<S> {
     /// Stops the node cleanly: rejects new writes, completes those in progress, transfers leadership, and
     /// closes the storage. Writes that other nodes forward meanwhile go to the next leader. A leader waits
     /// up to half of [`Config::request_timeout`] for its state machine to apply the committed writes. With
-    /// [`Config::voters`], a voter waits up to five election timeouts until a spare has its vote.
+    /// [`Config::voters`], a voter waits up to five election timeouts until a spare has its vote. A state in
+    /// memory with sessions or shards then takes a snapshot, without which the shutdown succeeds too.
     ///
     /// Returns when all of this is done, even if another call has started the shutdown. If the disk or the
     /// state machine does not finish within [`Config::shutdown_timeout`], this method returns

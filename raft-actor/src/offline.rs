@@ -10,8 +10,8 @@ use bytes::Bytes;
 use crate::{
     actors::applier::erase,
     backup::{Header, SavedShard, ShardWriter, write_file},
-    core::counter_floor,
-    entry::{SnapshotMeta, SnapshotView},
+    core::{KeptSnapshot, counter_floor},
+    entry::{LogState, SnapshotMeta, SnapshotView},
     membership::{Membership, decision::Verdict},
     runtime::system_unix_time,
     sessions::Sessions,
@@ -28,7 +28,8 @@ pub use crate::{
     state_machine::message_pack::{
         Fault,
         edited::{
-            Origin, Recode, decode_edited, difference, is_serde_snapshot, recode, with_mark, without_mark,
+            Origin, Recode, decode_edited, difference, is_serde_snapshot, recode, recode_row, with_mark,
+            without_mark,
         },
         tokens::{I128, SOME_NULL, Token, Tokens, U128},
     },
@@ -132,4 +133,9 @@ pub fn write_sharded_backup(
         }
     }
     Ok(writer.write_all(&file.finish())?)
+}
+
+/// Returns the previous snapshot if `newest` is that of a clean stop. Its storage may no longer have it.
+pub fn kept_snapshot(handover: &[u8], newest: &SnapshotMeta, log: &LogState) -> Option<SnapshotMeta> {
+    KeptSnapshot::find(handover, newest, &log.terms).map(|kept| kept.snapshot)
 }

@@ -93,7 +93,8 @@ pub trait LogStorage: Send + 'static {
 
     /// Stores a few bytes in place of the previous ones, and flushes them. A node that stops can note there
     /// which commands no node has applied. Default: does nothing, so if all nodes restart together while a
-    /// command that panics is pending, only an operator can skip it.
+    /// command that panics is pending, only an operator can skip it. A stop of all nodes then also loses the
+    /// cluster time since the last entry, and the snapshot of a stop compacts the log.
     ///
     /// An older or a missing record is safe, but a damaged one is not. A storage that wraps another one
     /// should forward the call.

@@ -46,6 +46,7 @@ mod promises;
 mod promotions;
 mod read_cost;
 mod reads;
+mod receipts;
 mod replaced_peers;
 mod replay;
 mod restarts;

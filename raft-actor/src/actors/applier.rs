@@ -9,7 +9,9 @@ mod any_machine;
 mod database;
 mod digests;
 mod housekeeping;
+mod last_snapshot;
 mod read_back;
+mod read_time;
 mod rebuild;
 pub(crate) mod replay;
 mod results;
@@ -135,11 +137,12 @@ impl Applier {
             is_damaged: false,
             state_machine,
             is_durable,
-            lacks_restore: false,
             applied: (last, time),
             membership: (membership_log_id, membership),
             applied_at: None,
             read_time: time,
+            read_times: (time, time),
+            has_mismatch: false,
             reads: Vec::new(),
             batches: VecDeque::new(),
             next_deadline: None,
@@ -151,12 +154,6 @@ impl Applier {
         let turns = config.apply_inline.then_some(Turns { began: Time(0), since_clock: 0 });
         let (machine, sizes) = (Some(Box::new(machine)), Sizes::new(config, size_bytes));
         Applier { machine, watchdog, consensus, snapshots, turns, deadline: None, sizes, rebuilder: None }
-    }
-
-    /// Makes every snapshot fail if the state machine could not restore it.
-    pub(crate) fn lacking_restore(mut self, lacks_restore: bool) -> Applier {
-        self.machine.iter_mut().for_each(|machine| machine.lacks_restore = lacks_restore);
-        self
     }
 
     pub(crate) fn begun(&self) -> Arc<AtomicU64> {
@@ -200,7 +197,7 @@ impl Applier {
                 ToApplier::Skip(decision) => machine.skip(*decision),
                 ToApplier::RecordResults(term) => machine.results.recording = Some(term),
                 ToApplier::ExpectResults(results) => machine.results.expected.extend(results),
-                ToApplier::Read(reads) => machine.reads.extend(reads),
+                ToApplier::Read(reads, times) => machine.add_reads(reads, times),
                 ToApplier::WaitFor { id, condition } => machine.new_conditions.push((id, condition)),
                 ToApplier::StopWaiting { id } => drop(machine.conditions.remove(&id)),
                 ToApplier::Housekeeping(job, if_large) => {
@@ -231,6 +228,7 @@ impl Applier {
                     self.run(context).await?;
                     self.restore(snapshot, context).await?;
                 }
+                ToApplier::LastSnapshot(order) => Box::pin(self.take_last_snapshot(order, context)).await?,
                 ToApplier::Stop => {
                     self.run(context).await?;
                     return Err(Stop::Shutdown);
@@ -253,7 +251,7 @@ impl Applier {
             return Ok(());
         }
         let (before, began) = (machine.applied, context.now());
-        machine.read_time = before.1.after(began.since(*machine.applied_at.get_or_insert(began)));
+        machine.advance_read_time(began);
         let result = match &mut self.turns {
             Some(turns) => machine.run_in_turns(turns, context).await,
             None => {
@@ -272,6 +270,7 @@ impl Applier {
             return self.check_database().map(drop);
         }
         if let Some(mismatch) = machine.results.mismatch.take() {
+            machine.has_mismatch = true;
             self.consensus.send(ToConsensus::ResultDiffers(mismatch));
         }
         let ((last, now), results) = (machine.applied, std::mem::take(&mut machine.results.recorded));
@@ -337,7 +336,7 @@ impl Applier {
         let id = context.runtime().random();
         let skip = move |machine: &mut Machine| {
             // Only the snapshot carries the raised counters across restarts, and to other nodes.
-            if machine.lacks_restore || machine.state_machine.snapshot()?.is_none() {
+            if machine.state_machine.snapshot()?.is_none() {
                 return Ok(Err(SnapshotError::Unsupported));
             }
             machine.state_machine.raise_counters(last.index.0)?;
@@ -457,8 +456,6 @@ struct Machine {
     begun: Arc<AtomicU64>,
     /// Whether the state machine stores its state itself.
     is_durable: bool,
-    /// Whether the state machine implements `snapshot`, but not `restore`.
-    lacks_restore: bool,
     /// The last applied entry, and the member list at that entry. Both are stored in snapshots.
     applied: (LogId, ClusterTime),
     membership: (LogId, Box<Membership>),
@@ -466,6 +463,9 @@ struct Machine {
     applied_at: Option<Time>,
     /// The time of the cluster for `reads`.
     read_time: ClusterTime,
+    read_times: (ClusterTime, ClusterTime),
+    /// Whether the state contains an entry whose result differs from its receipt.
+    has_mismatch: bool,
     /// When the state machine has something to do, after the last applied entry.
     next_deadline: Option<ClusterTime>,
     deadline_meter: Arc<DeadlineMeter>,
@@ -680,14 +680,15 @@ impl Machine {
 
     fn view(&mut self, id: u64, with_state: bool) -> View {
         let failed = |reason: String| Err(SnapshotError::Failed { reason });
+        // The core can ask for a snapshot before it hears of the mismatch.
+        if self.results.is_state_wrong {
+            return failed("the state contains another result than the recorded one".to_owned());
+        }
         let machine_type = self.state_machine.machine_type();
         let has_state = with_state || !(self.is_durable || machine_type.is_witness);
         let view: SnapshotView = match guarded(|| self.state_machine.snapshot()) {
             Err(reason) => return failed(format!("cannot take the snapshot: {reason}")),
             Ok(None) => return Err(SnapshotError::Unsupported),
-            Ok(Some(_)) if self.lacks_restore => {
-                return failed("the state machine implements `snapshot`, but not `restore`".to_owned());
-            }
             Ok(Some(view)) if has_state => with_read_back(view, machine_type.check_snapshot),
             Ok(Some(_)) => Box::new(|_| Ok(())),
         };

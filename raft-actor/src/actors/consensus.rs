@@ -184,6 +184,7 @@ impl Actor for Consensus {
         self.publish_leader();
         if self.shutdown.is_stopped() {
             self.record_at_stop();
+            self.order_last_snapshot(context.runtime(), now);
             self.shutdown.state.set_final_status(self.status(now));
             context.stop();
         } else {
@@ -246,7 +247,7 @@ impl Consensus {
             ToConsensus::WatchLeadership(watcher) => clients.leader_tasks.push(watcher),
             ToConsensus::ClusterVersion(version) => inputs.push(Input::ClusterVersion { version }),
             ToConsensus::Impairment(watch) => inputs.extend(self.unusable.watch_impairment(watch)),
-            ToConsensus::Shutdown => self.shutdown.begin(now),
+            ToConsensus::Shutdown => self.begin_shutdown(now),
             ToConsensus::Deliver(batch) => batch.into_iter().for_each(|envelope| self.receive(envelope, now)),
             ToConsensus::ElectionTimeout => self.election_timer_fired(now),
             ToConsensus::Flushed { sequence } => self.flushed(sequence, now),
@@ -492,7 +493,7 @@ impl Consensus {
         }
         let ready = self.clients.reads.take_ready(self.raft.applied_index());
         if !ready.is_empty() {
-            self.actors.applier.send(ToApplier::Read(ready));
+            self.actors.applier.send(ToApplier::Read(ready, self.raft.read_times()));
         }
     }
 
@@ -564,7 +565,7 @@ impl Consensus {
             self.inputs.push(Input::Stopping);
             self.step(now);
         }
-        while self.shutdown.finish_entries(&self.raft, &self.config, now) {
+        while self.shutdown.finish_entries(&self.raft, &mut self.peers, &self.config, now) {
             self.inputs.push(Input::StepDown);
             self.step(now);
         }

@@ -28,7 +28,7 @@ use crate::{
     message::{Envelope, IdentityMismatch, Message},
     meters::Meters,
     receipt::{EntryResult, Mismatch},
-    runtime::{Slot, Watch, mailbox::Addr},
+    runtime::{Slot, Slots, Watch, mailbox::Addr},
     state_machine::DatabaseMonitor,
     state_machine::SharedMonitor,
     status::{StateDigest, Status, missing::MissingMethods},
@@ -276,8 +276,8 @@ pub(crate) enum ToApplier {
     /// See the effects with these names.
     RecordResults(Term),
     ExpectResults(Vec<EntryResult>),
-    /// Run these reads on the current state.
-    Read(Vec<Read>),
+    /// Run these reads on the current state, with a time between these two.
+    Read(Vec<Read>, (ClusterTime, ClusterTime)),
     /// Call this function now and after each change of the state, until it returns false.
     WaitFor {
         id: u64,
@@ -301,7 +301,18 @@ pub(crate) enum ToApplier {
     },
     /// Copy the database to a new file, which lacks the deleted rows.
     RewriteDatabase(oneshot::Sender<Result<(), String>>),
+    LastSnapshot(LastSnapshot),
     Stop,
+}
+
+/// The consensus actor has stopped, so the applier stores this snapshot itself.
+pub(crate) struct LastSnapshot {
+    /// The id of the only other snapshot that stays.
+    pub(crate) keeps: u64,
+    pub(crate) until: Time,
+    pub(crate) slots: Option<Arc<Slots>>,
+    /// The log stays open until this is dropped, because its lock also protects the snapshots.
+    pub(crate) _in_progress: oneshot::Sender<()>,
 }
 
 /// Work that needs the whole state.

@@ -88,7 +88,7 @@ mod protocol;
 mod raft;
 
 pub(crate) use self::protocol::{
-    ApplicationPart, Contradiction, Obstacle, TICK, Unarchived, counter_floor, first_term,
+    ApplicationPart, Contradiction, KeptSnapshot, Obstacle, TICK, Unarchived, counter_floor, first_term,
 };
 pub use self::{
     interface::{Effect, Effects, Input, LogReader},

@@ -54,8 +54,8 @@ impl Applier {
             self.watchdog.pause_once(context).await.then_some(()).ok_or(Stop::Shutdown)?;
             for message in std::mem::take(&mut self.watchdog.backlog) {
                 match message {
-                    ToApplier::Read(reads) => {
-                        self.machine.as_mut().ok_or(Stop::Shutdown)?.reads.extend(reads)
+                    ToApplier::Read(reads, times) => {
+                        self.machine.as_mut().ok_or(Stop::Shutdown)?.add_reads(reads, times);
                     }
                     ToApplier::Housekeeping(job @ (Job::Backup(..) | Job::Digest(_)), if_large) => {
                         self.do_job(job, if_large, context).await?;

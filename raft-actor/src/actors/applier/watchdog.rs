@@ -177,7 +177,7 @@ impl Watchdog {
                 expire_writes(waiters, now);
                 true
             }
-            ToApplier::Read(reads) => {
+            ToApplier::Read(reads, _) => {
                 expire_reads(reads, now);
                 !reads.is_empty()
             }
@@ -190,6 +190,7 @@ impl Watchdog {
             ToApplier::Housekeeping(..)
             | ToApplier::ExpectResults(_)
             | ToApplier::Inspect(_)
+            | ToApplier::LastSnapshot(_)
             | ToApplier::RecordResults(_)
             | ToApplier::Restore(_)
             | ToApplier::RewriteDatabase(_)

@@ -11,7 +11,8 @@ mod turns;
 
 use std::{sync::Arc, time::Duration};
 
-use self::health_check::{DigestsRequest, DigestsResponse, Verdict};
+use self::health_check::Verdict;
+pub(super) use self::health_check::{DigestsRequest, DigestsResponse};
 pub(crate) use self::signals::TurnSignals;
 pub(super) use self::turns::Turns;
 use super::{Consensus, LOG_TARGET};
@@ -147,6 +148,7 @@ impl Consensus {
             let response = DigestsResponse { id, digests: self.reports.digests.recent.clone() };
             self.peers.send(from, Message::Extension(Extensions::of(&response)));
         }
+        self.shutdown.digests.receive(from, extensions);
         if let (Some(check), Some(response)) = (&mut self.turns.check, extensions.get()) {
             check.receive(from, response);
         }
@@ -170,7 +172,7 @@ impl Consensus {
         view.has_stand_in && !self.turns.signals.tasks.any() && view.replicas.len() >= 2
     }
 
-    fn other_replicas(&self) -> Vec<NodeId> {
+    pub(super) fn other_replicas(&self) -> Vec<NodeId> {
         let members = self.raft.membership();
         members.nodes().filter(|node| *node != self.raft.id() && !members.is_witness(*node)).collect()
     }

@@ -1,12 +1,13 @@
 //! A clean shutdown: the node finishes its pending writes, transfers leadership, returns the writes that were
-//! forwarded meanwhile, gives its vote to a spare, and stops. [`ShutdownState`] tells the handles of the node
-//! how it has ended.
+//! forwarded meanwhile, gives its vote to a spare, stops, and takes its [last snapshot](last_snapshot).
+//! [`ShutdownState`] tells the handles of the node how it has ended.
 
 mod barrier;
+mod last_snapshot;
 
 use std::sync::Arc;
 
-use self::barrier::Barrier;
+use self::{barrier::Barrier, last_snapshot::PeerDigests};
 use super::{clients::Clients, peers::Peers};
 use crate::{
     config::Config,
@@ -18,6 +19,7 @@ use crate::{
 pub(super) struct Shutdown {
     pub(super) state: Arc<ShutdownState>,
     pub(super) barrier: Barrier,
+    pub(super) digests: PeerDigests,
     phase: Phase,
     began: Time,
 }
@@ -49,7 +51,13 @@ const HAND_OVER_VOTE: Phase = Phase::HandingOverVote { announced: None };
 
 impl Shutdown {
     pub(super) fn new(state: Arc<ShutdownState>) -> Shutdown {
-        Shutdown { state, barrier: Barrier::default(), phase: Phase::Running, began: Time(0) }
+        Shutdown {
+            state,
+            barrier: Barrier::default(),
+            digests: PeerDigests::default(),
+            phase: Phase::Running,
+            began: Time(0),
+        }
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -60,7 +68,7 @@ impl Shutdown {
         self.phase == Phase::Stopped
     }
 
-    pub(super) fn begin(&mut self, now: Time) {
+    fn begin(&mut self, now: Time) {
         if self.is_running() {
             (self.phase, self.began) = (Phase::FinishingWrites, now);
         }
@@ -94,7 +102,8 @@ impl Shutdown {
         let is_applying = raft.role() == Role::Leader
             && raft.applied_index() < raft.commit_index()
             && raft.apply_stalled_for(now).is_none();
-        let limit = match is_applying || awaits_successor {
+        let is_catching_up = raft.has_unapplied_results() && raft.apply_stalled_for(now).is_none();
+        let limit = match is_applying || is_catching_up || awaits_successor {
             true => config.final_apply_timeout(),
             false => config.election_timeout_max,
         };
@@ -153,14 +162,26 @@ impl Shutdown {
         is_due
     }
 
-    /// Stops the node unless it still applies entries first. Returns `true` if the leader must step down.
-    pub(super) fn finish_entries(&mut self, raft: &Raft, config: &Config, now: Time) -> bool {
+    /// Stops the node unless it still applies entries first, or waits for digests. Returns `true` if the
+    /// leader must step down.
+    pub(super) fn finish_entries(
+        &mut self,
+        raft: &Raft,
+        peers: &mut Peers,
+        config: &Config,
+        now: Time,
+    ) -> bool {
         if self.phase != Phase::FinishingEntries {
             return false;
         }
         // The shutdown waits this long for the applier in any case.
         let limit = config.shutdown_timeout.saturating_add(config.election_timeout_max);
-        if !raft.owes_bound() && (!raft.is_applying_first() || now.since(self.began) >= limit) {
+        let awaits_digests = now.since(self.began) < config.election_timeout_min
+            && self.digests.awaited.iter().any(|node| peers.reachable(*node).is_some());
+        if !awaits_digests
+            && !raft.owes_bound()
+            && (!raft.is_applying_first() || now.since(self.began) >= limit)
+        {
             self.phase = Phase::Stopped;
         }
         raft.owes_bound()

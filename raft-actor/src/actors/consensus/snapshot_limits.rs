@@ -24,20 +24,20 @@ const STALL_MAX: Duration = Duration::from_secs(60);
 
 /// There is one per process.
 pub(crate) struct SnapshotLimits {
-    writes: Slots,
+    pub(super) writes: Arc<Slots>,
     /// The number of transfers that share `snapshot_bytes_per_second`.
     transfers: AtomicU64,
 }
 
 impl SnapshotLimits {
     pub(crate) fn new() -> SnapshotLimits {
-        SnapshotLimits { writes: Slots::new(WRITES_MAX, STALL_MAX), transfers: AtomicU64::new(0) }
+        SnapshotLimits { writes: Arc::new(Slots::new(WRITES_MAX, STALL_MAX)), transfers: AtomicU64::new(0) }
     }
 }
 
 /// What one group uses of the [`SnapshotLimits`]. It is released when the consensus actor ends in any way.
 pub(crate) struct SnapshotShare {
-    limits: Arc<SnapshotLimits>,
+    pub(super) limits: Arc<SnapshotLimits>,
     runtime: SharedRuntime,
     consensus: Addr<ToConsensus>,
     /// The slot of the snapshot in progress.

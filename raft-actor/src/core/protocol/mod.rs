@@ -66,6 +66,8 @@ mod full_disks;
 mod healing;
 #[path = "additions/identity.rs"]
 mod identity;
+#[path = "additions/last_snapshot.rs"]
+mod last_snapshot;
 #[path = "additions/leader_first.rs"]
 mod leader_first;
 #[path = "additions/lost_disks.rs"]
@@ -94,6 +96,7 @@ pub(super) use self::{actions::Action, state::Protocol, view::Follower};
 pub(crate) use self::{
     archive_hold::Unarchived,
     first_snapshot::ApplicationPart,
+    last_snapshot::KeptSnapshot,
     restart::{Contradiction, Obstacle},
     terms_after_restore::{TICK, counter_floor, first_term},
 };

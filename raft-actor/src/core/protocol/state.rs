@@ -8,7 +8,7 @@ use std::{
 use super::{
     apply_failures::Failures,
     archive_hold::ArchiveHold,
-    cluster_time::ClusterClock,
+    cluster_time::{ClusterClock, IdleTime},
     failure_reports::Reported,
     first_snapshot::FirstSnapshot,
     full_disks::Space,
@@ -92,6 +92,7 @@ pub(crate) struct Protocol {
     pub(super) leader_first: LeaderFirst,
     pub(super) reported: Reported,
     pub(super) receipts: Receipts,
+    pub(super) idle_time: IdleTime,
     /// Set until a restored or recovered cluster has skipped the log indexes of its predecessor.
     pub(super) skip: Option<super::terms_after_restore::Skip>,
     /// The start of the node, on its own clock and as Unix time. `None` in a core without a node.
@@ -292,6 +293,8 @@ pub(super) struct Snapshots {
     pub(super) enabled: bool,
     /// The newest snapshot on disk.
     pub(super) latest: Option<SnapshotMeta>,
+    /// The previous snapshot, if `latest` is [that of a stop](super::last_snapshot).
+    pub(super) kept: Option<Box<SnapshotMeta>>,
     pub(super) is_taking: bool,
     /// Whether that snapshot still waits for this node's turn.
     pub(super) is_waiting: bool,
@@ -454,6 +457,7 @@ impl Protocol {
             leader_first: LeaderFirst::default(),
             reported: Reported::default(),
             receipts: Receipts::default(),
+            idle_time: IdleTime::default(),
             skip: None,
             started: None,
             effects: Effects::new(),

@@ -144,6 +144,7 @@ impl Protocol {
         }
         if self.leadership().is_some_and(|it| it.is_heartbeat_due) {
             self.record_upgrade();
+            self.share_time();
         }
         if self.skip.is_some() {
             self.skip_indexes();
@@ -333,6 +334,7 @@ impl Protocol {
             return;
         }
         if let Message::Extension(extensions) = &message {
+            self.learn_time(extensions);
             return self.receive_about_failures(from, extensions);
         }
         let Some(term) = message.term() else { return self.note_voucher(from, identity, &message) };
@@ -348,6 +350,9 @@ impl Protocol {
         }
         if term > self.term() && self.raises_term(&message) && !self.raise_term(term) {
             return;
+        }
+        if matches!(message, Message::RequestVote(_)) {
+            self.send_time(from);
         }
         match message {
             Message::RequestVote(request) if request.pre_vote => self.answer_pre_vote(from, request),

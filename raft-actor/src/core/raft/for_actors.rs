@@ -39,6 +39,7 @@ forward! {
     pub(crate) fn election_timeout_min(&self) -> Duration;
     pub(crate) fn election_deadline(&self) -> Option<Time>;
     pub(crate) fn last_log_time(&self) -> ClusterTime;
+    pub(crate) fn read_times(&self) -> (ClusterTime, ClusterTime);
     pub(crate) fn serving_for(&self, now: Time) -> Option<Duration>;
 
     // Starts and stops.
@@ -47,6 +48,9 @@ forward! {
     pub(crate) fn is_applying_first(&self) -> bool;
     pub(crate) fn owes_bound(&self) -> bool;
     pub(crate) fn owes_receipt(&self) -> bool;
+    pub(crate) fn has_unapplied_results(&self) -> bool;
+    pub(crate) fn stops_with_snapshot(&self) -> bool;
+    pub(crate) fn last_snapshot_keeps(&self) -> Option<u64>;
     pub(crate) fn handover(&self) -> Option<Vec<u8>>;
 
     // Identities.
@@ -140,6 +144,7 @@ impl Raft {
     pub(crate) fn handles(extensions: &Extensions) -> bool {
         [tag::APPLY_INQUIRY, tag::APPLY_REPORT, tag::TERM_BOUNDS, tag::STOPPING, tag::ABSENT, tag::STUCK]
             .iter()
+            .chain(&[tag::IDLE_TIME])
             .any(|tag| extensions.contains(*tag))
     }
 

@@ -16,8 +16,8 @@ use crate::{
 };
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct DigestsRequest {
-    pub(super) id: u64,
+pub(crate) struct DigestsRequest {
+    pub(crate) id: u64,
 }
 
 impl Tagged for DigestsRequest {
@@ -25,9 +25,9 @@ impl Tagged for DigestsRequest {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct DigestsResponse {
-    pub(super) id: u64,
-    pub(super) digests: Vec<StateDigest>,
+pub(crate) struct DigestsResponse {
+    pub(crate) id: u64,
+    pub(crate) digests: Vec<StateDigest>,
 }
 
 impl Tagged for DigestsResponse {

@@ -156,13 +156,20 @@ impl Protocol {
 
     /// Returns what the next run of this node must know, if anything.
     pub(crate) fn handover(&self) -> Option<Vec<u8>> {
-        let (newest, _) = self.leader_first.bounds.0.last_key_value()?;
-        let is_needed = *newest >= self.log_id_at(self.leader_first.cleared).term;
-        postcard::to_allocvec(&self.known_bounds()).ok().filter(|_| is_needed)
+        let oldest: Term = self.log_id_at(self.leader_first.cleared).term;
+        let has_bounds = self.leader_first.bounds.0.keys().any(|term| *term >= oldest);
+        let mut extensions = if has_bounds { self.known_bounds() } else { Extensions::default() };
+        extensions.set(self.idle_time());
+        extensions.set(self.kept_at_stop().as_ref());
+        postcard::to_allocvec(&extensions).ok().filter(|_| !extensions.is_empty())
     }
 
+    /// Call this once the core knows its snapshot.
     pub(crate) fn with_handover(mut self, handover: &[u8]) -> Protocol {
-        self.learn_bounds(&decode_exact(handover).unwrap_or_default());
+        let extensions: Extensions = decode_exact(handover).unwrap_or_default();
+        self.learn_bounds(&extensions);
+        self.learn_time(&extensions);
+        self.keep_previous_snapshot(handover);
         self
     }
 }

@@ -181,6 +181,7 @@ impl Protocol {
 
     /// Remembers the snapshot if it is newer than the latest one, or if only this one has an intact state.
     fn keep_latest(&mut self, snapshot: SnapshotMeta) {
+        self.snapshots.kept = None;
         let rank = |snapshot: &SnapshotMeta| (snapshot.last, !snapshot.without_state);
         let is_damaged = self.snapshots.damage.in_snapshot;
         let is_worse = |latest: &SnapshotMeta| {
@@ -195,11 +196,12 @@ impl Protocol {
     /// Purges the entries that the newest snapshot covers, except for the trailing entries. Also reports
     /// which snapshots the storage must keep.
     pub(super) fn purge_log(&mut self) {
+        self.snapshots.kept.take_if(|kept| self.space.is_short || kept.last.index < self.log.purged().index);
         let Some(latest) = self.snapshots.latest.as_ref().filter(|_| !self.failures.is_rebuilding) else {
             return;
         };
-        let latest_id = latest.id;
-        let mut covered = self.before_trailing(latest.last.index);
+        let (latest_id, kept_id) = (latest.id, self.snapshots.kept.as_ref().map(|kept| kept.id));
+        let mut covered = self.before_trailing(self.snapshots.kept.as_deref().unwrap_or(latest).last.index);
         if covered > self.log.purged().index {
             covered = covered.min(self.retention_limit()).min(self.archive_limit());
         }
@@ -220,7 +222,7 @@ impl Protocol {
         }
         let peers = || self.leadership().into_iter().flat_map(|leadership| leadership.peers.values());
         let sending = || peers().filter_map(|peer| peer.snapshot.as_ref()).map(|it| it.snapshot.id);
-        let retained = || sending().chain([latest_id]);
+        let retained = || sending().chain(kept_id).chain([latest_id]);
         if !retained().eq(self.snapshots.retained.iter().copied()) {
             let ids: Vec<u64> = retained().collect();
             self.snapshots.retained.clone_from(&ids);
