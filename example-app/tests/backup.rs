@@ -120,12 +120,23 @@ fn the_log_mentions_a_backup_and_a_restore_with_the_old_cluster_id() {
     }
 }
 
+/// Returns the last index once the receipt of the last write is committed.
+fn settled_index(cluster: &Cluster, leader: u64) -> u64 {
+    let status = || cluster.status(leader).expect("the node runs");
+    wait_until(TIMEOUT, "the last receipt", || {
+        let last = status().last_index;
+        std::thread::sleep(Duration::from_millis(500));
+        [status().last_index, status().applied_index] == [last; 2]
+    });
+    status().last_index.0
+}
+
 #[test]
 fn the_stale_backup_of_a_restarted_survivor_has_its_writes_or_counts_the_missing_entries() {
     let mut cluster = Cluster::started(PROGRAM, 2);
     let survivor = cluster.wait_for_leader(TIMEOUT);
     (0..20).for_each(|n| assert_eq!(cluster.put(survivor, &format!("key{n}"), "value").0, 200));
-    let last = cluster.status(survivor).expect("the node runs").last_index.0;
+    let last = settled_index(&cluster, survivor);
     cluster.kill(3 - survivor);
     let file = cluster.path("rest.backup").display().to_string();
     let restart_and_save = |cluster: &mut Cluster, record: Option<&[u8]>| {
@@ -145,8 +156,8 @@ fn the_stale_backup_of_a_restarted_survivor_has_its_writes_or_counts_the_missing
     cluster.start(3 - survivor);
     cluster.wait_for_leader(TIMEOUT);
     assert_eq!(cluster.put(survivor, "newest", "value").0, 200);
+    let missing = settled_index(&cluster, survivor) - last;
     cluster.kill(3 - survivor);
-    let missing = cluster.status(survivor).expect("the node runs").last_index.0 - last;
     let saved = restart_and_save(&mut cluster, Some(&earlier));
     assert!(saved.contains(&format!("lacks the last {missing} entries of the node's log")), "{saved}");
     assert!(saved.contains("`raft-storage recover`"), "{saved}");

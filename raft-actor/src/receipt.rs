@@ -155,3 +155,26 @@ pub struct Mismatch {
     /// The executable that has recorded the result.
     pub(crate) recorded_by: u32,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::Term;
+
+    #[test]
+    fn a_receipt_has_the_released_bytes() {
+        let results = [(LogIndex(100), 0x0a0b_0c0d), (LogIndex(299), 0)];
+        for (has_rows, version) in [(false, 1), (true, 2)] {
+            let recorder = Recorder::new(has_rows, u64::from_be_bytes(*b"build id"), 0x0102_0304);
+            let bytes =
+                [&[5, version][..], b"build id\x01\x02\x03\x04\x02\xc8\x01\x0a\x0b\x0c\x0d\x01\0\0\0\0"];
+            assert_eq!(recorder.receipt(LogIndex(300), &results), bytes.concat());
+            let entry =
+                Entry::new(LogId::new(Term(2), LogIndex(300)), Payload::Command(bytes.concat().into()));
+            assert_eq!(
+                (Recorder::of(&entry), results_in(&entry).collect()),
+                (Some(recorder), results.to_vec())
+            );
+        }
+    }
+}

@@ -67,7 +67,7 @@ async fn cluster<S: BatchStateMachine>(
 fn commands<S: BatchStateMachine>(cluster: &Cluster<S>, id: NodeId) -> Vec<Bytes> {
     let tail = cluster.log(id).state().tail;
     let commands = tail.iter().filter_map(|entry| match &entry.payload {
-        Payload::Command(bytes) => Some(bytes.clone()),
+        Payload::Command(bytes) if !raft_actor::internal::is_receipt(entry) => Some(bytes.clone()),
         _ => None,
     });
     commands.collect()
@@ -106,7 +106,7 @@ fn commands_that_cannot_be_encoded_or_decoded_are_rejected() {
 }
 
 /// Postcard encodes all of these, but can decode only a `Note` with a value.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 enum Order {
     Note {
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -116,7 +116,7 @@ enum Order {
     Tagged(Tagged),
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type")]
 enum Tagged {
     Cancel { id: u64 },

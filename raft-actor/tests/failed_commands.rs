@@ -276,7 +276,8 @@ fn a_command_after_which_next_deadline_panics_is_the_one_that_fails() {
 fn an_alarm_names_the_index_and_the_panic_for_ten_minutes() {
     simulate(1, async |simulator| {
         let site = Site::running(&simulator, FRAGILE).await;
-        let index = site.status(site.leader().await).await.last_log_id.index.next();
+        // An empty receipt precedes the first command of a term.
+        let index = site.status(site.leader().await).await.last_log_id.index.next().next();
         site.write(1, Command::Poison(1)).await.unwrap_err();
         let health = async || {
             let statuses = join_all((1..=3).map(|node| site.status(node))).await;

@@ -203,9 +203,11 @@ fn an_operator_skips_online_and_a_node_that_has_applied_the_command_replaces_its
                 let entries =
                     site.cluster.log(leader).read(index.next(), decision.index, u64::MAX).await.unwrap();
                 let hard_state = Some(site.cluster.log(leader).state().hard_state);
+                // Its own receipt for the command has reached no other node.
+                let truncate_from = Some(index.next());
                 site.cluster
                     .log(fixed)
-                    .write(&[LogWrite { hard_state, entries, ..LogWrite::default() }])
+                    .write(&[LogWrite { hard_state, truncate_from, entries, ..LogWrite::default() }])
                     .await
                     .unwrap();
                 site.start(fixed, FIXED).await;

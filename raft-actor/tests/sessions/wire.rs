@@ -7,7 +7,7 @@ use raft_actor::{
     Batch, BatchStateMachine, Config, FeedEvent, NamedOutbox, Outbox, Position, Sessions, StateMachine,
     StateMachineError,
     entry::Payload,
-    internal::KeyedRequest,
+    internal::{KeyedRequest, is_receipt},
     outbox,
     sessions::{SessionCommand, SessionOutput},
     state_machine::{BatchEntry, BatchSource, RecordChange},
@@ -57,7 +57,7 @@ fn a_node_logs_the_released_bytes() {
         cluster.node(id).deliver_outbox("mails", async |_: FeedEvent<u8>| Ok(()));
         cluster.sleep(Duration::from_secs(2)).await;
         let (mut indexes, mut commands) = (Vec::new(), Vec::new());
-        for entry in cluster.log(id).state().tail.iter() {
+        for entry in cluster.log(id).state().tail.iter().filter(|it| !is_receipt(it)) {
             if let Payload::Command(command) = &entry.payload {
                 indexes.push(entry.id.index.0 as u8);
                 commands.push(command.to_vec());

@@ -41,6 +41,13 @@ fn files_of(disk: &dyn Disk) -> Result<Arc<SimulatedDisk>, StartError> {
         .ok_or_else(|| StartError::Load("the disks have no files for a store; use `SimulatedStorage`".into()))
 }
 
+impl<S: Store> StoreMachine<S> {
+    #[doc(hidden)]
+    pub fn on_simulated_disk(node: NodeId, disk: &dyn Disk) -> Result<StoreMachine<S>, StartError> {
+        StoreMachine::open(&Place::simulated(files_of(disk)?, node, false), None).map_err(StartError::Load)
+    }
+}
+
 impl<S: Store> StoredMachine for Standalone<S> {
     fn database(&mut self) -> &mut dyn OwnDatabase {
         self
@@ -49,8 +56,7 @@ impl<S: Store> StoredMachine for Standalone<S> {
 
 impl<S: Store> OwnDatabase for Standalone<S> {
     fn open(&mut self, node: NodeId, disk: &dyn Disk) -> Result<(), StartError> {
-        let place = Place::simulated(files_of(disk)?, node, false);
-        self.machine = StoreMachine::open(&place, None).map_err(StartError::Load)?;
+        self.machine = StoreMachine::on_simulated_disk(node, disk)?;
         Ok(())
     }
 

@@ -230,6 +230,7 @@ impl Machine {
         let SnapshotMeta { last, time, membership, membership_log_id, .. } = contained;
         self.skips = Skips::new(self.state_machine.machine_type(), &membership);
         skips.into_iter().for_each(|decision| self.skips.add(decision));
+        self.results.is_state_wrong = false;
         (self.applied, self.membership) = ((last, time), (membership_log_id, membership));
     }
 }

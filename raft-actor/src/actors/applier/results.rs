@@ -1,4 +1,4 @@
-//! Hashes the results that this node records for the others, and checks those that another build has recorded.
+//! Hashes the results that this node records, and checks those that another build has recorded.
 
 use std::collections::BTreeMap;
 
@@ -28,6 +28,8 @@ pub(super) struct Results {
     pub(super) halts: bool,
     /// The first mismatch that the core does not know yet.
     pub(super) mismatch: Option<Mismatch>,
+    /// Whether the state contains an entry with a mismatch.
+    pub(super) is_state_wrong: bool,
 }
 
 impl Results {
@@ -52,6 +54,7 @@ impl Results {
     #[inline]
     pub(super) fn begin_entry(&mut self, entry: &Entry) {
         let records: bool = self.records(entry.id) && self.own.is_some_and(|own| own.has_result(entry));
+        result::set_first_application(records);
         if records || self.expected.contains_key(&entry.id.index) {
             self.current = Some(entry.id);
             result::begin();
@@ -80,6 +83,7 @@ impl Results {
     fn differs(&mut self, entry: LogId, members: &Membership) -> Result<(), StateMachineError> {
         let recorded_by: u32 = members.announcement().map_or(0, |it| it.recorder.executable());
         self.mismatch.get_or_insert(Mismatch { entry, recorded_by });
+        self.is_state_wrong = !self.halts;
         match self.halts {
             true => {
                 Err(format!("the result differs from the one that build {recorded_by:08x} has recorded")

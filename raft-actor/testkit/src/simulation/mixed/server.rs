@@ -23,6 +23,7 @@ use super::{
 use crate::{
     database::DurableMachine,
     network::{Network, NetworkTransport},
+    release::Release,
     simulation::{
         engine::{ATTEMPT_TIMEOUT, Engine, Machine, Process},
         monitor::CoreObserver,
@@ -76,6 +77,7 @@ pub(super) struct Start {
     pub(super) index: usize,
 }
 
+type Plain = SerdeMachine<Counters>;
 type Started = (Arc<dyn Inbox>, Arc<dyn AnyNode>, Application);
 pub(super) type StartStore = fn(&Start, Startup) -> BoxFuture<'_, Result<Started, StartError>>;
 
@@ -140,13 +142,21 @@ impl Start {
         } else if let Some(start_store) = self.recipe.store {
             start_store(&self, startup).await?
         } else {
-            let state = DurableMachine::new(
-                SerdeMachine::<Counters>::default(),
-                has_database.then_some(machine.database),
-            );
-            if self.recipe.has_keys() {
+            let state = Plain::default();
+            let database = has_database.then_some(machine.database);
+            if self.recipe.has_keys() && runtime.random().is_multiple_of(2) {
+                // Another type is another build, which waits for the receipts of the first one.
+                let state = DurableMachine::new(Release::Current(state), database);
+                let answer = |it: &DurableMachine<Release<Plain, Plain>>, query| {
+                    let (Release::Previous(state) | Release::Current(state)) = it.machine();
+                    state.answer(query)
+                };
+                self.with_keys(id, state, answer).await?
+            } else if self.recipe.has_keys() {
+                let state = DurableMachine::new(state, database);
                 self.with_keys(id, state, |it, query| it.machine().answer(query)).await?
             } else {
+                let state = DurableMachine::new(state, database);
                 let node = self.plain(Node::builder(id, state))?.start().await?;
                 (node.inbox(), (&node).into(), Application::Plain(node))
             }
