@@ -54,6 +54,16 @@ step_upgrade() {
 # follow_changelog DIRECTORY: applies the upgrade steps of CHANGELOG.md to the programs of the baseline.
 follow_changelog() {
     find "$1" -type f -name '*.rs' -exec sed -i -e 's/\.defaults(Defaults::V2)//' -e 's/\bDefaults, //' {} +
+    # Commands, rows and serde states derive `PartialEq`.
+    local values='Acquire|Buy|Change|Command|Counter|Counters|Empty|Event|Locks|Lots'
+    values+='|NewBooking|Ordered|Queue|Reservation|Row|Shop|State|Statement|Text|Tickets|UserCommand'
+    local item="[^)]*\)\]\n(#\[.*\n)*(pub\S* )?(struct|enum) ($values)\b"
+    find "$1" -type f -name '*.rs' -exec \
+        perl -0pi -e "s/#\[derive\(\K(?![^)]*PartialEq)(?=[^)]*Deserialize$item)/PartialEq, /g" {} +
+    # Own snapshots without `SerdeMachine` get a check.
+    local check='fn check_snapshot(reader: \&mut dyn std::io::Read) -> Result<(), StateMachineError>'
+    sed -i "s/^    fn restore(/$check { Self::default().restore(reader) }\n&/" \
+        "$1"/docs/{examples/composed/seats/machine,tests/guides/simulator}.rs
     # An anonymous route moves to the open routes.
     local about='.route("/about", web::get().to(async || "A bank\\n"))'
     sed -i -e 's/^ *\.route("\/about".*/;/' -e "s#raft\.serve(#raft.with_open_routes(|app| _ = app$about).serve(#" \

@@ -1,6 +1,6 @@
 use raft_service::{Error, Position, Service, StateMachine, tokio, web};
 
-#[derive(Default, serde::Serialize, serde::Deserialize)]
+#[derive(Default, PartialEq, serde::Serialize, serde::Deserialize)]
 struct Counter(u64);
 
 impl StateMachine for Counter {

@@ -12,13 +12,13 @@ use serde::{Deserialize, Serialize};
 // ANCHOR: types
 use schemars::JsonSchema;
 
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(PartialEq, Serialize, Deserialize, JsonSchema)]
 enum Command {
     Buy(Buy),
     Cancel { show: String, reason: serde_json::Value },
 }
 
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(PartialEq, Serialize, Deserialize, JsonSchema)]
 struct Buy {
     show: String,
     seats: u8,
@@ -41,7 +41,7 @@ struct Seats {
 
 const SEATS_MAX: u32 = 5000;
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Tickets {
     sold: BTreeMap<String, u32>,
     last_ticket: u64,

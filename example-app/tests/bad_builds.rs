@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 static HAS_REGRESSION: AtomicBool = AtomicBool::new(false);
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Fragile(Option<ClusterTime>);
 
 impl StateMachine for Fragile {

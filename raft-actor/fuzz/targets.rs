@@ -62,6 +62,10 @@ impl StateMachine for Nothing {
     fn restore(&mut self, _: &mut dyn std::io::Read) -> Result<(), StateMachineError> {
         Ok(())
     }
+
+    fn check_snapshot(_: &mut dyn std::io::Read) -> Result<(), StateMachineError> {
+        Ok(())
+    }
 }
 
 /// Runs a script. It must either run, or be rejected with an error that names the invalid line.

@@ -344,6 +344,13 @@ pub enum StartError {
     /// log, and start the node again. A cluster of one node may need a backup instead.
     #[error("cannot load the stored state: {0}")]
     Load(#[source] StateMachineError),
+    /// The state machine writes its own snapshots, and nothing tests them.
+    /// What to do: Implement `check_snapshot`, usually as `Self::default().restore(reader)`.
+    #[error(
+        "the state machine implements `snapshot`, but not `check_snapshot`, so an unreadable snapshot could \
+         replace the log; implement it, usually as `Self::default().restore(reader)`"
+    )]
+    UncheckedSnapshots,
     /// A required part of the node is missing.
     /// What to do: Pass the part that the error names to the builder.
     #[error("the node has no {part}; pass one to the builder")]

@@ -85,7 +85,7 @@ pub use {
     shards::{ShardClient, Sharded, ShardedNode},
     state_machine::{
         Batch, BatchStateMachine, Digest, Encoding, Feed, FeedView, NamedOutbox, Outbox, OutboxFull,
-        Position, Queries, SerdeMachine, StateMachine, StateMachineError,
+        Position, Queries, SerdeMachine, StateMachine, StateMachineError, Transient,
     },
     status::Status,
     types::{ClusterId, ClusterTime, GroupId, LogId, LogIndex, NodeId, Role, ShardId, Term},

@@ -137,6 +137,7 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
     const ENCODING: Encoding = S::ENCODING;
     const INFO: MachineInfo = MachineInfo {
         receives_skipped_commands: true,
+        checks_commands: S::INFO.checks_commands,
         has_receipts: true,
         has_rows: S::INFO.has_rows,
         outbox_names: S::INFO.outbox_names,
@@ -240,10 +241,6 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
     fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         SessionTable::check(reader)?;
         S::check_snapshot(reader)
-    }
-
-    fn lacks_restore_method(&mut self) -> Result<bool, StateMachineError> {
-        self.machine.lacks_restore_method()
     }
 
     /// Leaves out the sessions: equal outputs can have different encodings, for example with a hash map.

@@ -97,7 +97,7 @@ pub trait Sharded: Queries<Command: Clone, Query: Clone> + Default {
     fn query_key(query: &Self::Query) -> Option<impl AsRef<[u8]>>;
 }
 
-impl<S: Sharded + StateMachine + Serialize + DeserializeOwned> Sharded for SerdeMachine<S>
+impl<S: Sharded + StateMachine + PartialEq + Serialize + DeserializeOwned> Sharded for SerdeMachine<S>
 where
     <S as StateMachine>::Command: Clone,
     S: BatchStateMachine<Command = <S as StateMachine>::Command>,

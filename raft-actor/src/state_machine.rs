@@ -5,7 +5,7 @@ use std::io;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use self::restore_probe::MissingRestore;
+use self::own_snapshots::MissingRestore;
 use crate::{
     entry::SnapshotView,
     old_data::state_machine::Layout,
@@ -17,6 +17,7 @@ pub(crate) mod backend;
 mod batch;
 pub(crate) mod blame;
 mod budget;
+pub(crate) mod comparison;
 mod deadline_meter;
 pub(crate) mod digest;
 mod encoding;
@@ -26,8 +27,8 @@ pub(crate) mod info;
 mod machine_type;
 pub(crate) mod message_pack;
 pub(crate) mod named_outbox;
+pub(crate) mod own_snapshots;
 pub(crate) mod records;
-mod restore_probe;
 pub(crate) mod result;
 mod serde_machine;
 
@@ -37,11 +38,12 @@ pub(crate) use batch::outbox_of;
 pub use batch::{Batch, BatchEntry, BatchSource, BatchStateMachine};
 pub(crate) use blame::{outside_command, take_failed_outside};
 pub(crate) use budget::with_budget;
+pub use comparison::Transient;
 pub(crate) use deadline_meter::{DeadlineMeter, note_key_usage};
 pub use digest::Digest;
 pub(crate) use digest::{build_id, build_of, executable_id};
 pub use encoding::{Encoding, check_command};
-pub(crate) use encoding::{check_decodable, encode, encode_or_explain, explain_decoding, explain_encoding};
+pub(crate) use encoding::{check_encoded, encode, encode_checked, explain_decoding, explain_encoding};
 pub(crate) use feed::Page;
 pub use feed::{Feed, FeedView, Outbox, OutboxFull};
 pub(crate) use guard::{discard, guarded, reason_of};
@@ -173,6 +175,10 @@ pub type StateMachineError = Box<dyn std::error::Error + Send + Sync>;
 ///         *self = Words { counts };
 ///         Ok(())
 ///     }
+///
+///     fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+///         Words::default().restore(reader)
+///     }
 /// }
 ///
 /// let mut words = Words::default();
@@ -180,8 +186,9 @@ pub type StateMachineError = Box<dyn std::error::Error + Send + Sync>;
 /// assert_eq!(words.apply(Position::default(), "raft".into()), 2);
 /// ```
 pub trait StateMachine: Send + 'static {
-    /// A command that clients can submit. The node that receives a command from the client encodes it once.
-    type Command: Serialize + DeserializeOwned + Send + 'static;
+    /// A command that clients can submit. The node that receives a command from the client encodes it once,
+    /// and refuses it unless it decodes to an equal value. See [`Transient`] for a field that may differ.
+    type Command: PartialEq + Serialize + DeserializeOwned + Send + 'static;
 
     /// What [`Node::write`](crate::node::Node::write) returns for a command.
     type Output: Serialize + DeserializeOwned + Send + 'static;
@@ -351,8 +358,8 @@ pub trait StateMachine: Send + 'static {
     /// `Self::default().restore(reader)`, which needs memory for a second copy of the state. The node calls
     /// this function on another thread, while it writes the snapshot.
     ///
-    /// Default: accepts everything. The node then tests that `restore` exists: at startup, it calls
-    /// `restore` on the initial state with a reader that fails.
+    /// Default: [`SerdeMachine`] and shards call `restore` on a copy of the initial state. Any other state in
+    /// memory that implements [`StateMachine::snapshot`] needs this function, or its node does not start.
     ///
     /// # Errors
     ///
@@ -360,7 +367,7 @@ pub trait StateMachine: Send + 'static {
     /// [`Status::snapshot_error`](crate::status::Status::snapshot_error).
     fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         let _ = reader;
-        Ok(())
+        own_snapshots::check_nothing()
     }
 
     /// Returns a digest of the state, usually `Some(Digest::of(self))`. Default: `None`, which means that the
@@ -535,7 +542,7 @@ pub struct Witness(());
 
 /// A command that a witness has skipped. Clients can't create such a value, so they can't write through a
 /// witness.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub struct SkippedCommand(());
 
 impl Witness {
@@ -566,6 +573,10 @@ impl StateMachine for Witness {
     }
 
     fn restore(&mut self, _: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        Ok(())
+    }
+
+    fn check_snapshot(_: &mut dyn io::Read) -> Result<(), StateMachineError> {
         Ok(())
     }
 }

@@ -46,7 +46,7 @@ macro_rules! assert_forwarded {
     };
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct Probe;
 
 impl StateMachine for Probe {
@@ -117,7 +117,7 @@ fn the_public_adapters_forward_the_hooks() {
 }
 
 /// A command has an id, which is also its output, and says whether it erases all outputs.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Echo {
     last: u64,
 }

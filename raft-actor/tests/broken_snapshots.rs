@@ -138,8 +138,8 @@ fn a_failed_snapshot_keeps_the_log_and_is_reported_until_a_retry_succeeds() {
             for (id, node) in cluster.nodes() {
                 assert!(node.snapshot().await.unwrap_err().to_string().contains(reason));
                 assert_eq!(node.read(|flags| flags.machine().count).await, Ok(50));
-                // Only the initial state has a snapshot, and the first command is entry 4.
-                assert_eq!(node.status().await.first_index, LogIndex(4));
+                // Only the initial state has a snapshot, and the first command is entry 5.
+                assert_eq!(node.status().await.first_index, LogIndex(5));
                 assert_eq!(cluster.snapshots(*id).all().len(), 1);
             }
 
@@ -216,43 +216,30 @@ fn a_leader_with_a_database_survives_a_failed_snapshot_for_a_peer() {
     });
 }
 
-/// Has no `check_snapshot`. Its initial state is not empty, and `limit` is not in its snapshots.
-struct Bank<const RESTORE: u8> {
-    balance: u64,
-    limit: u64,
-}
+/// Has no `check_snapshot`. JSON writes an infinite ratio, but can't read it.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+struct Ratios(Vec<f64>);
 
-const TODO: u8 = 0;
-const REPLACES: u8 = 1;
-const CLEARS_FIRST: u8 = 2;
+impl StateMachine for Ratios {
+    type Command = u8;
+    type Output = ();
 
-impl<const RESTORE: u8> StateMachine for Bank<RESTORE> {
-    type Command = ();
-    type Output = (u64, u64);
-
-    fn apply(&mut self, _: Position, (): ()) -> (u64, u64) {
-        (self.balance, self.limit)
+    fn apply(&mut self, _: Position, divisor: u8) {
+        self.0.push(1.0 / f64::from(divisor));
     }
 
     fn snapshot(&self) -> Option<SnapshotView> {
-        let balance = self.balance;
-        Some(Box::new(move |writer| Ok(serde_json::to_writer(writer, &balance)?)))
+        let ratios = self.0.clone();
+        Some(Box::new(move |writer| Ok(serde_json::to_writer(writer, &ratios)?)))
     }
 
     fn restore(&mut self, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
-        match RESTORE {
-            TODO => panic!("not yet implemented"),
-            REPLACES => *self = Bank { balance: serde_json::from_reader(reader)?, limit: 0 },
-            _ => {
-                self.balance = 0;
-                self.balance = serde_json::from_reader(reader).unwrap();
-            }
-        }
+        self.0 = serde_json::from_reader(reader)?;
         Ok(())
     }
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct WithoutRestore<const BYTES: usize>;
 
 impl<const BYTES: usize> StateMachine for WithoutRestore<BYTES> {
@@ -307,29 +294,39 @@ fn a_snapshot_without_restore_never_replaces_the_log() {
             for _ in 0..30 {
                 node.write(SessionCommand::WithoutSession(())).await.unwrap();
             }
-            assert!(node.status().await.snapshot_error.unwrap().contains("but not `restore`"));
+            assert!(
+                node.status().await.snapshot_error.unwrap().contains("implement `StateMachine::restore`")
+            );
             assert!(matches!(node.backup(Consistency::Local).await, Err(SnapshotError::Failed { .. })));
             restart(&mut cluster, &runtime).await;
         });
     }
     check(|| SerdeMachine::new(WithoutRestore::<5>));
     check(|| SerdeMachine::new(WithoutRestore::<0>));
-    check(|| Bank::<TODO> { balance: 100, limit: 7 });
 }
 
 #[test]
-fn the_test_of_restore_keeps_the_initial_state() {
-    fn check<const RESTORE: u8>() {
-        simulate_on_one_machine(1, async |runtime| {
-            let machine = || Bank::<RESTORE> { balance: 100, limit: 7 };
-            let cluster = Cluster::start(runtime, 1, frequent_compaction(), machine).await.unwrap();
-            let node = cluster.node(cluster.leader().await);
-            assert_eq!(node.write(()).await, Ok((100, 7)));
-            node.snapshot().await.unwrap();
-        });
-    }
-    check::<REPLACES>();
-    check::<CLEARS_FIRST>();
+fn an_own_snapshot_is_restored_as_a_test() {
+    simulate_on_one_machine(1, async |runtime| {
+        let machine = || SerdeMachine::new(Ratios::default());
+        let mut cluster = Cluster::start(runtime.clone(), 1, Config::default(), machine).await.unwrap();
+        let id = cluster.leader().await;
+        for divisor in [2, 0] {
+            cluster.node(id).write(divisor).await.unwrap();
+            assert_eq!(cluster.node(id).snapshot().await.is_ok(), divisor > 0);
+        }
+        restart(&mut cluster, &runtime).await;
+        assert_eq!(cluster.node(id).read(|it| it.0.clone()).await, Ok(vec![0.5, f64::INFINITY]));
+    });
+}
+
+#[test]
+fn a_node_whose_snapshots_nothing_tests_does_not_start() {
+    simulate_on_one_machine(1, async |runtime| {
+        let machine = || Sessions::new(Ratios::default());
+        let error = Cluster::start(runtime, 1, Config::default(), machine).await.err().unwrap();
+        assert!(error.to_string().contains("but not `check_snapshot`"), "{error}");
+    });
 }
 
 struct WithoutSnapshots;

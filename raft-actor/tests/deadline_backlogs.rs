@@ -29,7 +29,7 @@ pub(crate) struct Timer {
     stuck_ms: Option<u64>,
 }
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Command {
     DueNow,
     DueLongAgo,
@@ -69,6 +69,10 @@ impl StateMachine for Timer {
     fn restore(&mut self, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         *self = serde_json::from_reader(reader)?;
         Ok(())
+    }
+
+    fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        StateMachine::restore(&mut Self::default(), reader)
     }
 }
 

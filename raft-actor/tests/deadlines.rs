@@ -71,6 +71,10 @@ impl StateMachine for Alarms {
         self.state = serde_json::from_reader(reader)?;
         Ok(())
     }
+
+    fn check_snapshot(_: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        Ok(())
+    }
 }
 
 /// When each alarm has rung for the first time on any node, in the true time of the simulator.

@@ -208,10 +208,10 @@ struct Counter<Extra> {
     extra: Extra,
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct First {}
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Second {
     owner: Option<String>,
 }

@@ -113,6 +113,10 @@ impl StateMachine for Counter {
         self.0 = u64::from_le_bytes(bytes[..8].try_into()?);
         Ok(())
     }
+
+    fn check_snapshot(_: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        Ok(())
+    }
 }
 
 impl Queries for Counter {

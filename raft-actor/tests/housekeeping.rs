@@ -36,13 +36,13 @@ pub(crate) const PAUSE: Duration = Duration::from_secs(3);
 
 const SLOW_COMMAND: usize = 7;
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Tally {
     count: u64,
     ballast: String,
     /// Gives this replica another digest.
     #[serde(skip)]
-    flaw: Cell<bool>,
+    flaw: raft_actor::Transient<Cell<bool>>,
 }
 
 impl StateMachine for Tally {

@@ -7,13 +7,13 @@ use raft_actor_testkit::{Chance, Operation, Release, Simulation, Workload};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 /// No output and no answer depends on `extra`, so only the snapshots reveal a loss.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct State<E> {
     sum: u64,
     extra: E,
 }
 
-trait Extra: Default + Serialize + DeserializeOwned + Send + Sync + 'static {
+trait Extra: Default + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static {
     fn count(&mut self) {}
 }
 
@@ -31,7 +31,7 @@ impl<E: Extra> StateMachine for State<E> {
 /// Defines a struct whose field `writes` counts the commands.
 macro_rules! counting {
     ($name:ident { $($fields:tt)* }) => {
-        #[derive(Default, Serialize, Deserialize)]
+        #[derive(Default, PartialEq, Serialize, Deserialize)]
         struct $name { $($fields)* }
 
         impl Extra for $name {
@@ -54,7 +54,7 @@ fn zero<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<u64, D::Err
     u64::deserialize(deserializer).map(|_| 0)
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Removed {}
 
 impl Extra for Removed {}

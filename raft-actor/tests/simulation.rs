@@ -123,6 +123,10 @@ impl StateMachine for LedgerMachine {
         self.ledger = postcard::from_bytes(&bytes)?;
         Ok(())
     }
+
+    fn check_snapshot(_: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        Ok(())
+    }
 }
 
 /// A workload of clients that append to, clear and read three lists.

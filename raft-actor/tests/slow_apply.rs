@@ -56,6 +56,10 @@ impl StateMachine for Blocking {
         thread::sleep(BLOCKED);
         Ok(())
     }
+
+    fn check_snapshot(_: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        Ok(())
+    }
 }
 
 /// Takes a snapshot after every ten entries, so that a node that was away needs one.

@@ -35,6 +35,10 @@ impl StateMachine for Timed {
     fn restore(&mut self, _: &mut dyn io::Read) -> Result<(), StateMachineError> {
         Ok(())
     }
+
+    fn check_snapshot(_: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        Ok(())
+    }
 }
 
 type Test = TestCluster<Timed>;

@@ -43,6 +43,10 @@ impl StateMachine for Large {
     fn restore(&mut self, _: &mut dyn io::Read) -> Result<(), StateMachineError> {
         Ok(())
     }
+
+    fn check_snapshot(_: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        Ok(())
+    }
 }
 
 /// Three processes with the same groups. Node 1 leads them all.

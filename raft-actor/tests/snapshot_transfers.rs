@@ -33,6 +33,10 @@ impl StateMachine for Large {
     fn restore(&mut self, _: &mut dyn io::Read) -> Result<(), StateMachineError> {
         Ok(())
     }
+
+    fn check_snapshot(_: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        Ok(())
+    }
 }
 
 /// Returns a cluster whose learners have just begun to receive a snapshot.

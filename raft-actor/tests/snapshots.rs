@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::support::{TestCluster, simulate};
 
 /// The commands that clients send.
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 enum Command {
     Set(u64, u64),
     Delete(u64),
@@ -60,6 +60,10 @@ impl StateMachine for Store {
         reader.read_to_end(&mut bytes)?;
         (self.keys, self.sum) = postcard::from_bytes(&bytes)?;
         Ok(())
+    }
+
+    fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        StateMachine::restore(&mut Self::default(), reader)
     }
 }
 

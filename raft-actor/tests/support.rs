@@ -65,6 +65,10 @@ impl StateMachine for Sum {
         self.0 = u64::from_le_bytes(bytes);
         Ok(())
     }
+
+    fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        StateMachine::restore(&mut Self::default(), reader)
+    }
 }
 
 /// Stores every value in the order of application. The output is the number of values.
@@ -95,6 +99,10 @@ impl StateMachine for Journal {
         from.read_to_end(&mut bytes)?;
         self.values = postcard::from_bytes(&bytes)?;
         Ok(())
+    }
+
+    fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        StateMachine::restore(&mut Self::default(), reader)
     }
 }
 

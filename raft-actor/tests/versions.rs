@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::support::{MixedCluster, deliver, frequent_compaction, simulate, simulate_on_one_machine};
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 enum Command {
     Add(u64),
     /// Added in version 2.
@@ -84,6 +84,10 @@ impl<const VERSION: u8> StateMachine for Number<VERSION> {
         self.0 = u64::from_le_bytes(number);
         Ok(())
     }
+
+    fn check_snapshot(_: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        Ok(())
+    }
 }
 
 /// A [`Number`] that declares its version, so that new commands wait until all members are upgraded. From
@@ -127,6 +131,10 @@ impl<const VERSION: u8> StateMachine for Release<VERSION> {
 
     fn restore(&mut self, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         StateMachine::restore(&mut self.0, reader)
+    }
+
+    fn check_snapshot(_: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        Ok(())
     }
 }
 

@@ -24,7 +24,7 @@ const CONTENT_TYPES: [&str; 6] = [
 ];
 
 /// Has the shapes that recurse, grow, or hide fields.
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 enum Command {
     Text(String),
     All(Vec<Command>),
@@ -34,7 +34,7 @@ enum Command {
     Tagged(Tagged),
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type")]
 enum Tagged {
     Named {
@@ -47,7 +47,7 @@ enum Tagged {
     },
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct Sink;
 
 impl StateMachine for Sink {

@@ -23,7 +23,7 @@ use tokio::task::spawn_blocking;
 
 use crate::support::{CLUSTER, ONE, PATIENCE, Server, TWO, certificates, tls};
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 enum Command {
     Add(String),
     Clear,

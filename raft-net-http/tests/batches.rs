@@ -33,7 +33,7 @@ const JSON: &str = "application/x-ndjson";
 const POSTCARD: &str = "application/vnd.raft-actor.batch.v1+postcard";
 const MESSAGE_PACK: &str = "application/vnd.raft-actor.batch.v1+msgpack";
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[serde(from = "String")]
 struct Word(String);
 
@@ -427,7 +427,7 @@ async fn a_batch_has_a_limit_for_large_results_and_the_client_fetches_the_rest_a
 }
 
 /// Each output fills a chunk of the response.
-#[derive(Deserialize)]
+#[derive(PartialEq, Deserialize)]
 struct Pages;
 
 static ENCODED_PAGES: AtomicUsize = AtomicUsize::new(0);

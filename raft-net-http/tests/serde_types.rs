@@ -40,7 +40,7 @@ async fn the_remote_client_sends_and_receives_every_shape() {
     node.shutdown().await;
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type")]
 enum Command {
     Set {
@@ -59,12 +59,12 @@ enum Command {
     },
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct Rule {
     value: Value,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type")]
 enum Step {
     Scan {
@@ -77,7 +77,7 @@ enum Step {
     Clear {},
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct Options {
     fast: bool,
@@ -89,7 +89,7 @@ impl Options {
     }
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Count(u64);
 
 impl StateMachine for Count {

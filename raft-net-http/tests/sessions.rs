@@ -39,6 +39,10 @@ impl StateMachine for Padded {
         self.0 = serde_json::from_reader(reader)?;
         Ok(())
     }
+
+    fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        StateMachine::restore(&mut Self::default(), reader)
+    }
 }
 
 impl Queries for Padded {

@@ -57,6 +57,10 @@ impl StateMachine for Indexes {
         self.0 = serde_json::from_reader(reader)?;
         Ok(())
     }
+
+    fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        StateMachine::restore(&mut Self::default(), reader)
+    }
 }
 
 /// Blocks the simulator while the thread of a log works, so that no virtual time passes.

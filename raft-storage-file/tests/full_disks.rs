@@ -52,6 +52,10 @@ impl StateMachine for Values {
         self.0 = postcard::from_bytes(&bytes)?;
         Ok(())
     }
+
+    fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        StateMachine::restore(&mut Self::default(), reader)
+    }
 }
 
 fn put(key: u32, bytes: usize) -> (u32, Bytes) {

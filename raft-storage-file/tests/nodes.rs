@@ -54,6 +54,10 @@ impl<const IS_NEW: bool> StateMachine for Sum<IS_NEW> {
         self.0 = u64::from_le_bytes(number);
         Ok(())
     }
+
+    fn check_snapshot(_: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        Ok(())
+    }
 }
 
 /// Machines with one disk each, and the network between them.

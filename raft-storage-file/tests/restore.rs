@@ -48,6 +48,10 @@ impl StateMachine for Sum {
         self.0 = u64::from_le_bytes(number);
         Ok(())
     }
+
+    fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        StateMachine::restore(&mut Self::default(), reader)
+    }
 }
 
 type Machine = DurableMachine<Sum>;

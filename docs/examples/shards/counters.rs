@@ -5,7 +5,7 @@ use raft_service::{Position, Queries, Sharded, StateMachine};
 use serde::{Deserialize, Serialize};
 
 /// The counters of one shard.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 pub struct Counters(BTreeMap<String, u64>);
 
 impl StateMachine for Counters {

@@ -21,7 +21,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const QUERY_BYTES_MAX: usize = 64 << 20;
 
 /// An SQL statement. The parameters replace the question marks in it.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 pub struct Statement {
     pub sql: String,
     #[serde(default)]

@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 
 // ANCHOR: machine
 /// The end of each open lot, in seconds since 1970.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Lots(BTreeMap<String, u64>);
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 enum Command {
     Open { lot: String, ends: u64 },
     CloseDue { now: u64 },

@@ -9,7 +9,7 @@ use std::{
 use raft_service::{Feed, FeedView, NamedOutbox, Outbox, Position, StateMachine, outbox};
 use serde::{Deserialize, Serialize};
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Shop {
     orders: Vec<String>,
     events: Feed<Ordered>,
@@ -17,7 +17,7 @@ struct Shop {
     mails: Outbox<String>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Ordered {
     item: String,
 }

@@ -34,6 +34,10 @@ impl StateMachine for Bank {
         self.balances = serde_json::from_reader(reader)?;
         Ok(())
     }
+
+    fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        Self::default().restore(reader)
+    }
 }
 
 struct Customers;

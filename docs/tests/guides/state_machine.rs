@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use raft_service::{Position, StateMachine};
 use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     Deposit(String, u64),
     Withdraw(String, u64),

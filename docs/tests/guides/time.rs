@@ -17,7 +17,7 @@ use std::{
 use raft_service::{ClusterTime, Position, StateMachine};
 use serde::{Deserialize, Serialize};
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Locks {
     /// The token of each lock's holder, and when the lock expires.
     held: BTreeMap<String, (u64, ClusterTime)>,
@@ -25,7 +25,7 @@ struct Locks {
 }
 
 /// Acquires a lock. The holder can renew it with its token.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Acquire {
     name: String,
     token: Option<u64>,

@@ -2,7 +2,7 @@
 
 use raft_service::{Definition, Position, Queries, Sharded, ShardedService, StateMachine};
 
-#[derive(Default, serde::Serialize, serde::Deserialize)]
+#[derive(Default, PartialEq, serde::Serialize, serde::Deserialize)]
 struct Empty;
 
 impl StateMachine for Empty {

@@ -26,7 +26,7 @@ mod as_root {
     /// This disk fills up when a row is decoded while this file exists.
     static TRAP: Mutex<Option<(Arc<SmallDisk>, PathBuf)>> = Mutex::new(None);
 
-    #[derive(Serialize, Deserialize)]
+    #[derive(PartialEq, Serialize, Deserialize)]
     #[serde(from = "String")]
     struct Text(String);
 

@@ -6,18 +6,18 @@ use raft_service::{Position, StateMachine};
 use serde::{Deserialize, Serialize};
 
 /// The requests of clients.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 enum Command {
     Add(String),
     Take,
 }
 
 // ANCHOR: queue
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Queue {
     jobs: VecDeque<String>,
     #[serde(skip)]
-    last_number: u64,
+    last_number: raft_service::Transient<u64>,
 }
 // ANCHOR_END: queue
 
@@ -28,8 +28,8 @@ impl StateMachine for Queue {
     fn apply(&mut self, _: Position, command: Command) -> String {
         match command {
             Command::Add(text) => {
-                self.last_number += 1;
-                let job = format!("{}: {text}", self.last_number);
+                *self.last_number += 1;
+                let job = format!("{}: {text}", *self.last_number);
                 self.jobs.push_back(job.clone());
                 job
             }

@@ -43,14 +43,14 @@ pub(crate) struct Booking {
     paid: bool,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct Row {
     booking: Booking,
     /// `None` after the payment.
     expires: Option<ClusterTime>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct NewBooking {
     pub(crate) room: String,
     pub(crate) from: u64,
@@ -58,7 +58,7 @@ pub(crate) struct NewBooking {
     pub(crate) hold_seconds: u64,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Command {
     Hold { customer: String, wanted: NewBooking },
     Pay { customer: String, id: u64 },
@@ -76,7 +76,7 @@ pub(crate) enum Refusal {
 pub(crate) type Output = Result<Booking, Refusal>;
 
 /// A message of the feed. Everyone may read it, so it names no customer.
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 pub(crate) struct Change {
     pub(crate) room: String,
     from: u64,
@@ -85,7 +85,7 @@ pub(crate) struct Change {
 }
 
 /// The body of a request to the webhook.
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub(crate) enum Event {
     Confirmed(Booking),

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use raft_service::{Position, StateMachine};
 use serde::{Deserialize, Serialize};
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 pub struct Counters(pub BTreeMap<String, u64>);
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     Increment(String),
     Delete(String),

@@ -18,7 +18,7 @@ const TRANSACTION_KEYS_MAX: usize = 1000;
 pub type Text = Arc<str>;
 
 /// The keys of one shard.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Store {
     /// A write copies this map only if a snapshot still uses it.
     values: Arc<BTreeMap<Text, Text>>,
@@ -27,7 +27,7 @@ pub struct Store {
 }
 
 /// A change of the store.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Command {
     Put {

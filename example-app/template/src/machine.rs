@@ -25,7 +25,7 @@ const EXPIRIES_MAX: usize = 1000;
 const EVENTS_MAX: usize = 60_000;
 
 /// A snapshot is this struct, serialized.
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 pub(crate) struct State {
     seats: BTreeMap<String, Reservation>,
     /// The end and the seat of each hold that has no ticket yet.
@@ -47,7 +47,7 @@ impl Default for State {
     }
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct Reservation {
     user: String,
     expires: ClusterTime,
@@ -61,7 +61,7 @@ impl Reservation {
     }
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub(crate) enum Command {
     Hold { seat: String, seconds: u64 },
@@ -95,7 +95,7 @@ pub(crate) enum Answer {
 }
 
 /// A command in the log. Clients send only the inner one, so they can't name another user.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct UserCommand {
     user: String,
     command: Command,
@@ -108,7 +108,7 @@ pub(crate) struct UserQuery {
 }
 
 /// The body of a request to the webhook, and a message of the feed.
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub(crate) enum Event {
     Sold { ticket: u64, seat: String, user: String },

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{fixture, orders, unpack};
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Sum(u64);
 
 impl StateMachine for Sum {

@@ -35,6 +35,10 @@ impl StateMachine for Journal {
         self.0 = serde_json::from_reader(reader)?;
         Ok(())
     }
+
+    fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        StateMachine::restore(&mut Self::default(), reader)
+    }
 }
 
 /// Returns a disk whose directory `/node` has the content of these directories.

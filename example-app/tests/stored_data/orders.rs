@@ -22,7 +22,7 @@ pub(crate) struct Order {
     extra: BTreeMap<String, Value>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type")]
 pub(crate) enum Command {
     Place { shelf: (u8, String), order: Order },

@@ -25,7 +25,7 @@ use super::{fixture, orders, unpack};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 enum Command {
     Set { key: String, value: String },
     Add { key: String },
@@ -36,20 +36,20 @@ enum Command {
 
 type Output = Result<String, String>;
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Event {
     key: String,
     text: String,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct Profile {
     owner: String,
     #[serde(flatten)]
     labels: BTreeMap<String, String>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 enum Plan {
     Trial,
 }
@@ -58,7 +58,7 @@ fn plus_one(sum: Option<&String>) -> String {
     sum.map_or(1, |sum| sum.parse::<u64>().unwrap() + 1).to_string()
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct Plain {
     map: BTreeMap<String, String>,
     profiles: BTreeMap<String, Profile>,

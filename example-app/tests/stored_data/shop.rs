@@ -34,7 +34,7 @@ pub(crate) const STORED_CAPACITIES: [usize; 2] = [20, 30];
 const IS_RECORDER: bool = !cfg!(test);
 const DECLARED_CAPACITY: usize = if IS_RECORDER { STORED_CAPACITIES[0] } else { 50 };
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 enum Action {
     Buy(String),
     EraseReceipt(String),
@@ -75,7 +75,7 @@ fn erased_receipts((_, action): &Command) -> Option<impl Fn(&Receipt) -> bool> {
     Some(move |receipt: &Receipt| receipt.as_ref().is_some_and(|it| it.1 == *item))
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct Plain {
     items: Vec<String>,
     charges: Outbox<String>,

@@ -12,7 +12,7 @@ use crate::{
         outcome::Outcome,
     },
     sessions::Sessions,
-    state_machine::{BatchStateMachine, StateMachineError, encode_or_explain},
+    state_machine::{BatchStateMachine, StateMachineError, encode_checked},
 };
 
 impl<S: BatchStateMachine> Node<Sessions<S>> {
@@ -63,10 +63,10 @@ impl<S: BatchStateMachine> Node<Sessions<S>> {
         command: S::Command,
     ) -> Result<KeyedOutput<S::Output>, WriteError> {
         let (key, since) = (KeyUse::new(request, &self.0.config, None), S::since(&command));
-        let encoded = encode_or_explain::<S>(&command).map_err(|reason| WriteError::Rejected { reason })?;
+        let encoded = encode_checked::<S>(&command).map_err(|reason| WriteError::Rejected { reason })?;
         drop(command);
         let send = |built_in: BuiltIn<()>| {
-            let pending = self.submit_encoded(None, since, built_in.encode_before(&encoded));
+            let pending = self.submit_decodable(since, built_in.encode_before(&encoded));
             async { Ok(Outcome::of_reply(pending.result().await?.1)) }
         };
         let output = key.attempts().write(send).await?;

@@ -6,7 +6,7 @@ use crate::{
     error::WriteError,
     node::Node,
     sessions::{SessionCommand, SessionOutput, Sessions},
-    state_machine::{BatchStateMachine, message_pack::reproduces},
+    state_machine::{BatchStateMachine, check_encoded, message_pack::reproduces},
     types::LogId,
 };
 
@@ -24,10 +24,14 @@ impl<S: BatchStateMachine> Node<S> {
             Some(command) if M::INFO.logs_requests && reproduces(command, &request) => {
                 self.submit_decodable(since, head.encode_between(prefix, &request))
             }
-            command => {
-                let command = command.map_or(Ok(Bytes::new()), M::encode_command);
-                self.submit_encoded(None, since, command.and_then(|it| head.encode_between(prefix, &it)))
-            }
+            Some(command) => match M::encode_command(command) {
+                Ok(encoded) => {
+                    let check = |_: &Bytes| check_encoded::<M>(command, &encoded);
+                    self.submit_checked(None, since, head.encode_between(prefix, &encoded), &check)
+                }
+                error => self.submit_encoded(None, since, error),
+            },
+            None => self.submit_encoded(None, since, head.encode_between(prefix, &[])),
         };
         pending.result()
     }

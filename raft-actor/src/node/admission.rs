@@ -7,12 +7,14 @@ use crate::{
     actors::messages::{Pending, Reply, ToConsensus, Waiter},
     error::WriteError,
     runtime::Permit,
-    state_machine::{BatchStateMachine, StateMachineError, explain_decoding, explain_encoding},
+    state_machine::{
+        BatchStateMachine, StateMachineError, check_encoded, explain_decoding, explain_encoding,
+    },
     types::{NodeId, Term},
 };
 
-/// Fails if the state machine can't decode a command.
-type Check = fn(&Bytes) -> Result<(), StateMachineError>;
+/// Fails if the state machine can't decode a command, or decodes another one.
+type Check<'a> = &'a dyn Fn(&Bytes) -> Result<(), StateMachineError>;
 
 impl<S: BatchStateMachine> Node<S> {
     /// Returns the node to which this one passes its writes. This is public only for `raft-net-http`.
@@ -25,7 +27,8 @@ impl<S: BatchStateMachine> Node<S> {
     ///
     /// This drops the command, so that it takes no memory while the caller waits for the result.
     pub(crate) fn submit(&self, term: Option<Term>, command: S::Command) -> Pending<S::Output> {
-        self.submit_encoded(term, S::since(&command), S::encode_command(&command))
+        let check = |encoded: &Bytes| check_encoded::<S>(&command, encoded);
+        self.submit_checked(term, S::since(&command), S::encode_command(&command), &check)
     }
 
     #[inline]
@@ -35,8 +38,18 @@ impl<S: BatchStateMachine> Node<S> {
         since: u32,
         command: Result<Bytes, StateMachineError>,
     ) -> Pending<S::Output> {
+        self.submit_checked(term, since, command, &self.0.machine_type.check_command)
+    }
+
+    pub(crate) fn submit_checked(
+        &self,
+        term: Option<Term>,
+        since: u32,
+        command: Result<Bytes, StateMachineError>,
+        check: Check<'_>,
+    ) -> Pending<S::Output> {
         let (reply, pending) = Reply::new(S::ENCODING);
-        self.0.submit(term, since, command, self.0.machine_type.check_command, reply);
+        self.0.submit(term, since, command, check, reply);
         pending
     }
 
@@ -46,9 +59,7 @@ impl<S: BatchStateMachine> Node<S> {
         since: u32,
         command: Result<Bytes, StateMachineError>,
     ) -> Pending<S::Output> {
-        let (reply, pending) = Reply::new(S::ENCODING);
-        self.0.submit(None, since, command, |_| Ok(()), reply);
-        pending
+        self.submit_checked(None, since, command, &|_| Ok(()))
     }
 
     /// Encodes and submits a command, and passes the result to `receive`.
@@ -62,7 +73,7 @@ impl<S: BatchStateMachine> Node<S> {
             None,
             S::since(command),
             S::encode_command(command),
-            self.0.machine_type.check_command,
+            &|encoded| check_encoded::<S>(command, encoded),
             Reply::calling(S::ENCODING, receive),
         );
     }
@@ -74,7 +85,7 @@ impl Shared {
         term: Option<Term>,
         since: u32,
         command: Result<Bytes, StateMachineError>,
-        check: Check,
+        check: Check<'_>,
         reply: Reply,
     ) {
         let (command, permit) = match self.admit(command) {

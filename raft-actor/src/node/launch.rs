@@ -95,7 +95,6 @@ struct State {
     state_machine: Box<dyn AnyMachine>,
     contained: SnapshotMeta,
     is_durable: bool,
-    lacks_restore: bool,
     /// Set if the node rebuilds its state after a failure. Empty if it never needs the initial state.
     initial_state: Option<Vec<u8>>,
 }
@@ -133,7 +132,7 @@ impl Parts {
         let Recovered {
             state_machine, log: mut state, snapshot, contained, is_durable, has_lost_state, ..
         } = recovered;
-        let (state_machine, initial_state) = match self.config.skips_panics() && !recovered.lacks_restore {
+        let (state_machine, initial_state) = match self.config.skips_panics() {
             true if is_durable || snapshot.is_some() => (state_machine, Some(Vec::new())),
             true => call(&*runtime, state_machine, initial_state).await?,
             false => (state_machine, None),
@@ -179,8 +178,8 @@ impl Parts {
         raft = raft.with_archive(config.archives_log() && reservation.is_none() && !is_witness);
         check_role(raft.membership(), id, is_witness)?;
         self.log_start(&raft, has_lost_state);
-        let (is_alone, lacks_restore) = (reservation.is_none(), recovered.lacks_restore);
-        let state = State { state_machine, contained, is_durable, lacks_restore, initial_state };
+        let is_alone = reservation.is_none();
+        let state = State { state_machine, contained, is_durable, initial_state };
         let node = self.start_actors(&runtime, storage, (transport, is_alone), raft, state);
         if let Some(reservation) = reservation {
             reservation.use_for(node.clone());
@@ -349,7 +348,7 @@ impl Parts {
         storage: Box<dyn LogStorage>,
         (transport, is_alone): (Arc<dyn Transport>, bool),
         raft: Raft,
-        State { mut state_machine, contained, is_durable, lacks_restore, initial_state }: State,
+        State { mut state_machine, contained, is_durable, initial_state }: State,
     ) -> Node<Untyped> {
         let ((write_permits, read_permits), consensus) = (self.permits(), self.consensus_mailbox());
         let Parts { id, group, config, missing, .. } = self;
@@ -373,7 +372,7 @@ impl Parts {
         let (deadline_meter, reports) = (starter.deadline_meter(), consensus.clone());
         let meter = deadline_meter.clone();
         let applier = Applier::new(state_machine, reports, snapshots, contained, is_durable, &config, meter);
-        let applier = applier.lacking_restore(lacks_restore).replaying_to(raft.replay().applied_before_start);
+        let applier = applier.replaying_to(raft.replay().applied_before_start);
         let rebuilder = initial_state.map(|state| Rebuilder::new(log_store.clone(), state, &config));
         let (begun, expected_peers) = (applier.begun(), Arc::new(ExpectedPeers::default()));
         let applier = starter.start("applier", Addr::new(0), applier.with_rebuilder(rebuilder));

@@ -4,13 +4,16 @@ use std::io;
 
 use super::restore::{Restoration, Stored};
 use crate::{
-    actors::applier::AnyMachine,
+    actors::applier::{AnyMachine, initial_state},
     entry::{Entries, LogState, LogWrite, SnapshotMeta, TermMap},
     error::StartError,
     membership::Membership,
     old_data::node::exclude_older_releases,
     runtime::{Runtime, on_worker},
-    state_machine::{DatabaseFailure, Records, executable_id, position_in, position_record},
+    state_machine::{
+        DatabaseFailure, Records, executable_id, guarded, own_snapshots::is_unchecked, position_in,
+        position_record,
+    },
     storage::{LogStorage, SnapshotStorage, StorageError},
     types::{LogId, LogIndex},
 };
@@ -29,8 +32,6 @@ pub(super) struct Recovered {
     pub(super) is_durable: bool,
     /// Whether neither the state nor the newest snapshot can continue with the entries in the log.
     pub(super) has_lost_state: bool,
-    /// Whether the state machine implements `snapshot`, but not `restore`.
-    pub(super) lacks_restore: bool,
     /// Whether the node joins its cluster instead of restoring the backup.
     pub(super) skips_backup: bool,
 }
@@ -47,7 +48,7 @@ pub(super) async fn recover(
 ) -> Result<Recovered, StartError> {
     let (has_snapshots, is_witness) = (snapshots.is_some(), state_machine.machine_type().is_witness);
     let (mut state_machine, loaded) = call(runtime, state_machine, move |it| load(it, has_snapshots)).await?;
-    let (records, lacks_restore) = loaded?;
+    let records = loaded?;
     let is_durable = records.is_some();
     let mut contained = position_in(&records.unwrap_or_default()).map_err(StartError::Load)?;
     let (mut state, mut newest) = read(log, snapshots).await?;
@@ -117,7 +118,6 @@ pub(super) async fn recover(
         applied,
         is_durable,
         has_lost_state,
-        lacks_restore,
         skips_backup,
     })
 }
@@ -196,12 +196,21 @@ async fn last_applied(log: &mut dyn LogStorage, state: &mut LogState) -> Result<
     Ok(applied)
 }
 
-/// Returns the stored records, and whether the state machine lacks `restore`.
-fn load(machine: &mut dyn AnyMachine, has_snapshots: bool) -> Result<(Option<Records>, bool), StartError> {
+/// Returns the stored records.
+fn load(machine: &mut dyn AnyMachine, has_snapshots: bool) -> Result<Option<Records>, StartError> {
     executable_id();
     let records: Option<Records> = machine.load_records().map_err(StartError::Load)?;
-    let needs_restore: bool = has_snapshots && records.is_none();
-    Ok((records, needs_restore && machine.lacks_restore_method().map_err(StartError::Restore)?))
+    // A database does not start from its snapshots.
+    if has_snapshots && records.is_none() && has_unchecked_snapshots(machine) {
+        return Err(StartError::UncheckedSnapshots);
+    }
+    Ok(records)
+}
+
+fn has_unchecked_snapshots(machine: &mut dyn AnyMachine) -> bool {
+    let Some(bytes) = initial_state(machine) else { return false };
+    let check = machine.machine_type().check_snapshot;
+    guarded(|| is_unchecked(|| check(&mut bytes.as_slice()))) == Ok(true)
 }
 
 /// Calls the state machine on a worker thread, because the call may block.

@@ -7,8 +7,9 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     Backend, Digest, Encoding, FeedView, KeyRecords, MachineInfo, Position, RecordChange, Records,
-    StateMachine, StateMachineError, encode, needs_restore, outside_command, position_in,
-    restore_probe::{self, MissingRestore},
+    StateMachine, StateMachineError, encode, needs_restore, outside_command,
+    own_snapshots::{self, MissingRestore},
+    position_in,
 };
 use crate::{
     entry::{SnapshotMeta, SnapshotView},
@@ -75,7 +76,7 @@ use crate::{
 /// ```
 pub trait BatchStateMachine: Sized + Send + 'static {
     /// See [`StateMachine::Command`].
-    type Command: Serialize + DeserializeOwned + Send + 'static;
+    type Command: PartialEq + Serialize + DeserializeOwned + Send + 'static;
 
     /// See [`StateMachine::Output`].
     type Output: Serialize + DeserializeOwned + Send + 'static;
@@ -187,13 +188,7 @@ pub trait BatchStateMachine: Sized + Send + 'static {
     /// database, decode the snapshot without storing it.
     fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         let _ = reader;
-        Ok(())
-    }
-
-    /// Returns whether `restore` is missing. A wrapper asks the state machine in it.
-    #[doc(hidden)]
-    fn lacks_restore_method(&mut self) -> Result<bool, StateMachineError> {
-        restore_probe::lacks_restore(self)
+        own_snapshots::check_nothing()
     }
 
     /// See [`StateMachine::digest`]. With a database, begin a read transaction, and return

@@ -4,7 +4,9 @@ use bytes::Bytes;
 use postcard::ser_flavors::Size;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{BatchStateMachine, StateMachineError, guard::panic_as_error, message_pack};
+use super::{
+    BatchStateMachine, StateMachineError, comparison::check_unchanged, guard::panic_as_error, message_pack,
+};
 use crate::error::WriteError;
 
 /// How commands, outputs, queries and their answers are encoded in the log and on the network. See
@@ -19,7 +21,7 @@ pub enum Encoding {
     Postcard,
     /// [MessagePack](https://msgpack.org) supports these attributes and types. It stores the names of fields
     /// and variants, so a release can add some. A command or query can be nested 256 levels deep, and any
-    /// other value 400. If a value fits several `untagged` variants, it silently becomes the first one.
+    /// other value 400.
     ///
     /// Each value is marked as MessagePack. A value without the mark is read as postcard, so an application
     /// can switch to this encoding and keep its data.
@@ -102,6 +104,24 @@ impl Encoding {
         }
     }
 
+    /// Encodes a command, and fails if it decodes to another value. This is public only for our other crates.
+    #[doc(hidden)]
+    #[inline]
+    pub fn encode_unchanged<T: PartialEq + Serialize + DeserializeOwned>(
+        self,
+        command: &T,
+    ) -> Result<Bytes, StateMachineError> {
+        if self == Encoding::MessagePack {
+            return Ok(message_pack::encode_command(command)?.into());
+        }
+        let bytes = encode(command, &[])?;
+        // The node refuses a command that it can't decode, and explains the limits of postcard.
+        if let Ok(read) = panic_as_error(|| decode(&bytes)) {
+            check_unchanged(command, &read)?;
+        }
+        Ok(bytes)
+    }
+
     /// Decodes a command or a query.
     ///
     /// # Errors
@@ -124,21 +144,30 @@ const POSTCARD_LIMITS: &str = "postcard, the default encoding, does not support 
     `tag`, `untagged`, `flatten` or `serde_json::Value`; to use these, set `ENCODING` to \
     `Encoding::MessagePack`, or implement `encode_command` and `decode_command`";
 
-/// Checks that a state machine can encode a command and decode the result. Nodes reject every other command.
+/// Checks that a state machine can encode a command, and decodes an equal one. Nodes reject all others.
 ///
 /// # Errors
 ///
 /// The reason, including the error of `encode_command` or `decode_command`.
 pub fn check_command<S: BatchStateMachine>(command: &S::Command) -> Result<(), StateMachineError> {
-    Ok(check_decodable::<S>(&encode_or_explain::<S>(command)?)?)
+    Ok(encode_checked::<S>(command).map(drop)?)
 }
 
-pub(crate) fn encode_or_explain<S: BatchStateMachine>(command: &S::Command) -> Result<Bytes, String> {
-    S::encode_command(command).map_err(explain_encoding)
+pub(crate) fn encode_checked<S: BatchStateMachine>(command: &S::Command) -> Result<Bytes, String> {
+    let encoded = S::encode_command(command).map_err(explain_encoding)?;
+    check_encoded::<S>(command, &encoded).map_err(explain_decoding)?;
+    Ok(encoded)
 }
 
-pub(crate) fn check_decodable<S: BatchStateMachine>(command: &Bytes) -> Result<(), String> {
-    S::decode_command(command).map(drop).map_err(explain_decoding)
+/// Fails unless the result of `encode_command` decodes to `command`.
+pub(crate) fn check_encoded<S: BatchStateMachine>(
+    command: &S::Command,
+    encoded: &Bytes,
+) -> Result<(), StateMachineError> {
+    if S::INFO.checks_commands {
+        return Ok(());
+    }
+    panic_as_error(|| Ok(check_unchanged(command, &S::decode_command(encoded)?)?))
 }
 
 pub(crate) fn explain_encoding(error: StateMachineError) -> String {

@@ -13,6 +13,8 @@ pub struct MachineInfo {
     pub receives_skipped_commands: bool,
     /// Whether the log has each command as MessagePack encodes and decodes a request.
     pub logs_requests: bool,
+    /// Whether `encode_command` fails unless `decode_command` would return an equal command.
+    pub checks_commands: bool,
     /// Whether no command begins like a receipt, so that the leader can record the results.
     pub has_receipts: bool,
     /// Whether the result of an entry is the rows that it changes, and not its output.
@@ -36,6 +38,7 @@ impl MachineInfo {
         restores_atomically: false,
         receives_skipped_commands: false,
         logs_requests: false,
+        checks_commands: false,
         has_receipts: false,
         has_rows: false,
         key_records: KeyRecords::Single,

@@ -27,6 +27,7 @@ use serde::{
 use self::{decoder::Decoder, encoder::Encoder, items::Ignorable};
 pub use self::{fault::Fault, text::command_text};
 pub(crate) use self::{fingerprint::fingerprint, result::result_hash};
+use super::comparison::check_equal;
 
 /// Tells these bytes from those of other encodings. The last byte is the version of the format.
 ///
@@ -85,6 +86,30 @@ pub(super) fn decode<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T,
 /// build without these fields loses nothing. So requests that don't use a new field work during an upgrade.
 pub(super) fn encode_request<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>, Error> {
     finish_request(request_encoder().encode(value)?, round_trip::<T>)
+}
+
+/// Does the same, and also fails unless [`decode_request`] returns an equal value. That one decoding is also
+/// the round trip.
+pub(super) fn encode_command<T: PartialEq + Serialize + DeserializeOwned>(
+    value: &T,
+) -> Result<Vec<u8>, Error> {
+    finish_command(request_encoder().encode(value)?, round_trip::<T>, &|request| {
+        let read: T = decode_request(request)?;
+        check_equal(value, &read)?;
+        Ok(Encoder::on_scratch(DEPTH_MAX).encode(&read)?.bytes)
+    })
+}
+
+fn finish_command(
+    mut encoded: Encoder<'_>,
+    round_trip: RoundTrip,
+    strict_round_trip: &dyn Fn(&[u8]) -> Result<Vec<u8>, Error>,
+) -> Result<Vec<u8>, Error> {
+    let length = encoded.bytes.len();
+    append_defaults(&mut encoded, round_trip)?;
+    let request = scratch::finish(encoded.bytes, &MARK);
+    check_encodings(&request[..length], strict_round_trip(&request)?)?;
+    Ok(request)
 }
 
 /// Returns whether [`encode_request`] would return `request`, from which `value` was decoded. That decoding
@@ -175,16 +200,24 @@ fn round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<Vec<u8>, 
 /// Fails unless `bytes` decode to a value whose encoding is `expected`, in any order. Different values can
 /// have the same encoding, such as two `untagged` variants.
 fn check_round_trip(round_trip: RoundTrip, bytes: &[u8], expected: &[u8]) -> Result<(), Error> {
-    let again = round_trip(bytes)?;
+    check_encodings(expected, round_trip(bytes)?)
+}
+
+fn check_encodings(expected: &[u8], again: Vec<u8>) -> Result<(), Error> {
     let is_equal = items::are_equal(expected, &again);
     scratch::give_back(again);
     if is_equal { Ok(()) } else { Err(changed()) }
 }
 
-fn changed() -> Error {
+/// The order of items does not count. Two values without an encoding count as the same.
+pub(super) fn have_same_encoding<T: Serialize>(first: &T, second: &T) -> bool {
+    items::are_equal(&encode(first).unwrap_or_default(), &encode(second).unwrap_or_default())
+}
+
+pub(super) fn changed() -> Error {
     Error::custom(
-        "the value would come back as another one; check `deserialize_with`, `skip_deserializing`, and the \
-         order of `untagged` variants",
+        "the value would come back as another one; wrap a cache in `Transient`, or check `skip`, `untagged`, \
+         `flatten` and `deserialize_with`",
     )
 }
 

@@ -12,18 +12,19 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{
     Digest, Encoding, FeedView, MachineInfo, Position, Queries, StateMachine, StateMachineError, discard,
     message_pack::{self, Fault, STATE_MARK, edited, snapshot},
-    needs_restore,
+    needs_restore, own_snapshots,
 };
 use crate::{entry::SnapshotView, types::ClusterTime};
 
-/// Wraps a state machine whose state implements `Serialize` and `Deserialize`, so that it needs only `apply`.
+/// Wraps a state machine whose state implements `PartialEq`, `Serialize` and `Deserialize`, so that it needs
+/// only `apply`.
 ///
 /// Commands, outputs, queries and snapshots use [`Encoding::MessagePack`].
 ///
-/// A snapshot encodes the whole state between two commands, and frees the bytes while it writes them. To
-/// avoid that pause, implement [`StateMachine::clone_for_snapshot`]. A restore replaces the whole struct, so
-/// a field with `#[serde(skip)]` gets its default. If you implement [`StateMachine::snapshot`] and
-/// [`StateMachine::restore`], the wrapper uses them instead.
+/// Between two commands, a snapshot encodes the whole state, decodes it, and compares the two states. To
+/// avoid that pause, implement [`StateMachine::clone_for_snapshot`]. If they differ, the node discards the
+/// snapshot and keeps its log, so wrap a field with `#[serde(skip)]` in [`Transient`](super::Transient). If
+/// you implement [`StateMachine::snapshot`] and [`StateMachine::restore`], the wrapper uses them instead.
 ///
 /// Replicas compare their states with [`Digest::of`], unless you implement [`StateMachine::digest`].
 ///
@@ -38,7 +39,7 @@ use crate::{entry::SnapshotView, types::ClusterTime};
 /// use raft_actor::{Position, SerdeMachine, StateMachine};
 /// use serde::{Deserialize, Serialize};
 ///
-/// #[derive(Default, Serialize, Deserialize)]
+/// #[derive(Default, PartialEq, Serialize, Deserialize)]
 /// struct Distances(BTreeMap<(u8, u8), f64>);
 ///
 /// impl StateMachine for Distances {
@@ -139,12 +140,13 @@ impl Read for ReadError {
 }
 
 #[allow(deprecated, reason = "old releases need these members")]
-impl<S: StateMachine + Serialize + DeserializeOwned> StateMachine for SerdeMachine<S> {
+impl<S: StateMachine + PartialEq + Serialize + DeserializeOwned> StateMachine for SerdeMachine<S> {
     type Command = S::Command;
     type Output = S::Output;
 
     const ENCODING: Encoding = Encoding::MessagePack;
-    const INFO: MachineInfo = MachineInfo { logs_requests: true, ..<S as StateMachine>::INFO };
+    const INFO: MachineInfo =
+        MachineInfo { logs_requests: true, checks_commands: true, ..<S as StateMachine>::INFO };
     const REPLACES_START_FROM_BACKUP: bool = S::REPLACES_START_FROM_BACKUP;
 
     fn apply(&mut self, at: Position, command: S::Command) -> S::Output {
@@ -175,6 +177,10 @@ impl<S: StateMachine + Serialize + DeserializeOwned> StateMachine for SerdeMachi
         S::is_retryable(output)
     }
 
+    fn encode_command(command: &S::Command) -> Result<Bytes, StateMachineError> {
+        Encoding::MessagePack.encode_unchanged(command)
+    }
+
     fn decode_command(bytes: &Bytes) -> Result<S::Command, StateMachineError> {
         match Self::ENCODING.of(bytes) {
             Encoding::MessagePack => Self::ENCODING.decode_request(bytes),
@@ -183,7 +189,7 @@ impl<S: StateMachine + Serialize + DeserializeOwned> StateMachine for SerdeMachi
     }
 
     fn snapshot(&self) -> Option<SnapshotView> {
-        self.state.snapshot().or_else(|| {
+        self.state.snapshot().inspect(|_| own_snapshots::keep_scratch_state(&self.state)).or_else(|| {
             Some(match self.state.clone_for_snapshot() {
                 Some(clone) => Box::new(move |writer| snapshot::write(&clone, writer)),
                 None => snapshot::capture(&self.state),
@@ -205,7 +211,7 @@ impl<S: StateMachine + Serialize + DeserializeOwned> StateMachine for SerdeMachi
     }
 
     fn check_snapshot(reader: &mut dyn Read) -> Result<(), StateMachineError> {
-        if read_mark(reader, &mut S::check_snapshot)? { snapshot::check::<S>(reader) } else { Ok(()) }
+        if read_mark(reader, &mut own_snapshots::check::<S>)? { snapshot::check::<S>(reader) } else { Ok(()) }
     }
 
     fn digest(&self) -> Option<Digest> {
@@ -261,7 +267,7 @@ impl<S: StateMachine + Serialize + DeserializeOwned> StateMachine for SerdeMachi
     }
 }
 
-impl<S: StateMachine + Queries + Serialize + DeserializeOwned> Queries for SerdeMachine<S> {
+impl<S: StateMachine + Queries + PartialEq + Serialize + DeserializeOwned> Queries for SerdeMachine<S> {
     type Query = S::Query;
     type Answer = S::Answer;
 

@@ -22,12 +22,9 @@ const DEFAULTS: &[(&str, &str, &str)] = &[
      "only the defaults of `INFO`, `named_outbox` and `acknowledge_outbox` read it"),
     ("SerdeMachine Standalone Release WithDeadline", "clone_for_snapshot",
      "only `SerdeMachine` calls it, and can't wrap these types"),
-    ("SerdeMachine StoreMachine Standalone", "encode_command", "the default follows their `ENCODING`"),
     ("StoreMachine Standalone", "decode_command", "the default follows their `ENCODING`"),
     ("Shards StoreMachine Standalone Release DurableMachine WithDeadline Observed MonitoredStateMachine",
      "restore_in_one_pass", "it only saves memory, and the node falls back to `restore`"),
-    ("M Shards StoreMachine DurableMachine Observed MonitoredStateMachine", "lacks_restore_method",
-     "the default probes the adapter's own `check_snapshot` and `restore`"),
     ("M Shards Observed", "load_records backend sync",
      "their state lives in memory"),
 

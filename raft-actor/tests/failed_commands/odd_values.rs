@@ -23,7 +23,7 @@ use super::site::is_skipped;
 use crate::support::{MixedCluster, simulate};
 
 /// Panics in the trait that it names.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 struct Odd(String);
 
 impl Serialize for Odd {
@@ -45,7 +45,7 @@ impl Drop for Odd {
     }
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 enum Command {
     Return(String),
     KeepAndPanic(String),
@@ -55,7 +55,7 @@ enum Command {
 /// Only one test sends `Panic`.
 static PANICS: AtomicU64 = AtomicU64::new(0);
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Odds(Vec<Odd>);
 
 impl StateMachine for Odds {
@@ -161,6 +161,10 @@ impl BatchStateMachine for Wrapper {
     }
 
     fn restore(&mut self, _: &Records, _: &mut dyn std::io::Read) -> Result<(), StateMachineError> {
+        Ok(())
+    }
+
+    fn check_snapshot(_: &mut dyn std::io::Read) -> Result<(), StateMachineError> {
         Ok(())
     }
 }

@@ -28,7 +28,7 @@ use crate::support::MixedCluster;
 pub(super) const FRAGILE: bool = true;
 pub(super) const FIXED: bool = false;
 
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(super) enum Command {
     Add(u64),
     /// Adds 1,000. The fragile build then panics.
@@ -105,6 +105,10 @@ impl StateMachine for Fragile {
 
     fn restore(&mut self, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         self.state = serde_json::from_reader(reader)?;
+        Ok(())
+    }
+
+    fn check_snapshot(_: &mut dyn io::Read) -> Result<(), StateMachineError> {
         Ok(())
     }
 }

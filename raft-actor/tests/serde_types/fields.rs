@@ -9,7 +9,7 @@ use raft_actor::Encoding::MessagePack;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
-use super::format::{restored, snapshot_of};
+use super::format::{Lax, restored, snapshot_of};
 
 fn yes() -> bool {
     true
@@ -80,7 +80,7 @@ fn without_place(error: impl ToString) -> String {
 }
 
 fn as_snapshot<Reader: Plain>(value: &impl Plain) -> Result<(), String> {
-    restored::<Reader>(&snapshot_of(value.clone()).unwrap()).map(drop).map_err(without_place)
+    restored::<Lax<Reader>>(&snapshot_of(Lax(value.clone())).unwrap()).map(drop).map_err(without_place)
 }
 
 /// Reads a value inside each kind of container, and returns the result, which must always be the same.

@@ -9,10 +9,10 @@ use serde_json::{Value, json, value::RawValue};
 use super::shapes::{Shape, shapes};
 
 /// A state machine whose state is any value.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Holder<T>(pub(super) Option<T>);
 
-impl<T: Serialize + DeserializeOwned + Send + 'static> StateMachine for Holder<T> {
+impl<T: PartialEq + Serialize + DeserializeOwned + Send + 'static> StateMachine for Holder<T> {
     type Command = T;
     type Output = ();
 
@@ -21,7 +21,18 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> StateMachine for Holder<T
     }
 }
 
-pub(super) fn snapshot_of<T: Serialize + DeserializeOwned + Send + 'static>(
+/// Equals every other value, so only the comparison of the encodings can refuse it.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(super) struct Lax<T>(pub(super) T);
+
+impl<T> PartialEq for Lax<T> {
+    fn eq(&self, _: &Lax<T>) -> bool {
+        true
+    }
+}
+
+pub(super) fn snapshot_of<T: PartialEq + Serialize + DeserializeOwned + Send + 'static>(
     value: T,
 ) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
@@ -30,7 +41,7 @@ pub(super) fn snapshot_of<T: Serialize + DeserializeOwned + Send + 'static>(
     Ok(bytes)
 }
 
-pub(super) fn restored<T: Clone + Serialize + DeserializeOwned + Send + 'static>(
+pub(super) fn restored<T: Clone + PartialEq + Serialize + DeserializeOwned + Send + 'static>(
     bytes: &[u8],
 ) -> Result<T, String> {
     let mut machine = SerdeMachine::new(Holder::<T>(None));
@@ -101,8 +112,10 @@ fn a_value_that_would_change_is_refused() {
     }
     fn assert_refused<T: Serialize + DeserializeOwned + Send + 'static>(value: T) {
         assert!(MessagePack.encode_request(&value).is_err());
-        let snapshot = snapshot_of(value).unwrap();
-        assert!(SerdeMachine::<Holder<T>>::check_snapshot(&mut &snapshot[..]).is_err());
+        let value = Lax(value);
+        assert!(MessagePack.encode_unchanged(&value).is_err());
+        let is_accepted = |it: Vec<u8>| SerdeMachine::<Holder<Lax<T>>>::check_snapshot(&mut &it[..]).is_ok();
+        assert!(!snapshot_of(value).is_ok_and(is_accepted));
     }
     assert_refused((Patch::<String> { owner: Some(None) }, Some(None::<u8>)));
     assert_refused(WithoutSkip { owner: None });

@@ -5,5 +5,6 @@ mod format;
 mod paths;
 mod streams;
 mod upgrades;
+mod values;
 
 use raft_harness::shapes;

@@ -13,15 +13,15 @@ use raft_actor::{
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned};
 
 use super::{
-    format::{Holder, Patch, snapshot_of},
+    format::{Holder, Lax, Patch, snapshot_of},
     shapes::{Shape, shapes},
 };
 use crate::support::{TestCluster, simulate};
 
-trait State: Clone + Serialize + DeserializeOwned + Send + 'static {}
-impl<T: Clone + Serialize + DeserializeOwned + Send + 'static> State for T {}
+trait State: Clone + PartialEq + Serialize + DeserializeOwned + Send + 'static {}
+impl<T: Clone + PartialEq + Serialize + DeserializeOwned + Send + 'static> State for T {}
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Cheap<T>(T);
 
 impl<T: State> StateMachine for Cheap<T> {
@@ -52,8 +52,9 @@ fn streamed<T: State>(mut reader: impl Read) -> Result<T, String> {
 }
 
 fn checked<T: State>(value: T) -> Result<(), String> {
-    let bytes = snapshot_of((padding(), value))?;
-    SerdeMachine::<Holder<(String, T)>>::check_snapshot(&mut &bytes[..]).map_err(|error| error.to_string())
+    let bytes = snapshot_of((padding(), Lax(value)))?;
+    SerdeMachine::<Holder<(String, Lax<T>)>>::check_snapshot(&mut &bytes[..])
+        .map_err(|error| error.to_string())
 }
 
 struct ReadWith<F>(F);
@@ -131,7 +132,7 @@ thread_local! {
     static DECODED: Cell<usize> = const { Cell::new(0) };
 }
 
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 struct Row;
 
 const ROW_BYTES: usize = 4000;
@@ -196,7 +197,7 @@ fn a_clone_is_encoded_by_the_view_while_it_writes() {
     assert!(writer.0 == snapshot_of(state.0).unwrap());
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct Table(Vec<Row>, Patch<u8>);
 
 impl StateMachine for Table {

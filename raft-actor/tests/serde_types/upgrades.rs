@@ -15,13 +15,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::support::{MixedCluster, Sum, simulate};
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type")]
 enum OldCommand {
     Set { key: u8 },
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct OldFlags {
     keys: Vec<u8>,
 }
@@ -36,7 +36,7 @@ impl StateMachine for OldFlags {
     }
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type")]
 enum Command {
     Set { key: u8, owner: Option<String> },
@@ -211,7 +211,7 @@ fn an_old_member_that_was_absent_waits_and_names_the_field() {
 }
 
 /// [`Sum`], with the derives that [`SerdeMachine`] needs. It can still read its own snapshots.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct SerdeSum(u64);
 
 impl StateMachine for SerdeSum {

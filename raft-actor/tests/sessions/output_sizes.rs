@@ -61,6 +61,10 @@ impl StateMachine for Build {
         self.count = serde_json::from_reader(reader)?;
         Ok(())
     }
+
+    fn check_snapshot(_: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        Ok(())
+    }
 }
 
 /// Both builds, which apply the same log.

@@ -46,7 +46,7 @@ fn has(bug: Bug) -> bool {
 /// The number of the receipt, and the new balance.
 type Receipt = (u64, u64);
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(super) enum OldCommand {
     Deposit { account: String, amount: u64 },
     Pay { account: String, amount: u64 },
@@ -139,14 +139,14 @@ impl Sharded for OldBank {
 /// The first byte of the binary formats. JSON never begins with it.
 const BINARY: u8 = 2;
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 enum Action {
     Deposit,
     Pay,
     Promise,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Order {
     action: Action,
     account: String,

@@ -11,7 +11,7 @@ use raft_actor::{
 use serde::{Deserialize, Serialize};
 
 // ANCHOR: machine
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 pub struct Bank {
     balances: BTreeMap<String, i64>,
     credits: Outbox<(String, u32)>,
@@ -20,7 +20,7 @@ pub struct Bank {
 }
 
 /// The routing key of both commands is `account`.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     Transfer { account: String, to: String, amount: u32 },
     Credit { account: String, amount: u32, shard: Option<ShardId>, number: u64 },

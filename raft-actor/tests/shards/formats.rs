@@ -266,16 +266,16 @@ fn a_replica_without_a_shard_survives_a_snapshot_that_it_rejects() {
 }
 
 /// A state whose next release adds a field.
-trait Tally: Default + Serialize + DeserializeOwned + Send + Sync + 'static {
+trait Tally: Default + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static {
     fn increment(&mut self) -> u64;
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Plain {
     count: u64,
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct WithHistory {
     count: u64,
     #[serde(default)]
@@ -297,7 +297,7 @@ impl Tally for WithHistory {
     }
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct State<T>(T);
 
 impl<T: Tally> StateMachine for State<T> {
@@ -364,7 +364,7 @@ thread_local! {
     static ENCODINGS_LEFT: Cell<u32> = const { Cell::new(u32::MAX) };
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Default, PartialEq, Deserialize)]
 struct Brittle(u64);
 
 impl Serialize for Brittle {
@@ -403,7 +403,7 @@ fn a_panic_in_the_snapshot_of_a_freezing_shard_does_not_stop_its_group() {
 }
 
 /// Another build with the same format.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
 struct Rebuilt(WithHistory);
 
@@ -435,7 +435,7 @@ fn a_trial_that_takes_longer_than_a_request_counts_in_the_next_attempt() {
     });
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
 enum Amount {
     Float(f64),
@@ -443,7 +443,7 @@ enum Amount {
 }
 
 /// After an odd number of commands, the snapshot restores another state.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Lossy {
     count: u64,
     amount: Option<Amount>,
@@ -492,6 +492,13 @@ fn a_lagging_replica_does_not_approve_a_freeze() {
 struct Fickle {
     #[serde(serialize_with = "count_up", skip_deserializing)]
     snapshots: Option<AtomicU64>,
+}
+
+/// Only the encodings show the change.
+impl PartialEq for Fickle {
+    fn eq(&self, _: &Fickle) -> bool {
+        true
+    }
 }
 
 fn count_up<S: serde::Serializer>(count: &Option<AtomicU64>, output: S) -> Result<S::Ok, S::Error> {

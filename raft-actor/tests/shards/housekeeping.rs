@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::cluster::{Cluster, NODES, SHARDS};
 use crate::{housekeeping::PAUSE, support::simulate};
 
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Text<const CLONES: bool>(String);
 
 impl<const CLONES: bool> StateMachine for Text<CLONES> {

@@ -249,7 +249,7 @@ fn a_long_move_that_makes_progress_raises_no_alarm() {
 }
 
 /// Keeps its commands, all in shard 0.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Blobs(Vec<Bytes>);
 
 impl StateMachine for Blobs {

@@ -15,7 +15,7 @@ use super::cluster::{Cluster, NODES, SHARDS, join, leave};
 
 /// The command of one release. The log stores it as JSON.
 pub(super) trait Release:
-    Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static
+    Clone + Default + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static
 {
     const VERSION: u32;
     const SNAPSHOT_FORMAT: u8 = 1;
@@ -27,13 +27,13 @@ pub(super) trait Release:
     }
 }
 
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct V1 {
     pub(super) key: u8,
 }
 
 /// Adds an optional field. With a `FORMAT` above 1, it writes its new snapshots too early.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct V2<const FORMAT: u8 = 1> {
     pub(super) key: u8,
     #[serde(default)]

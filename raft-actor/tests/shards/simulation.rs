@@ -145,11 +145,11 @@ fn the_same_workload_runs_on_one_group() {
 }
 
 /// A state as `Service` wraps it. Its snapshots and its digest lack `tickets`.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Visits {
     pages: BTreeMap<String, u64>,
     #[serde(skip)]
-    tickets: u64,
+    tickets: raft_actor::Transient<u64>,
 }
 
 impl StateMachine for Visits {
@@ -159,8 +159,8 @@ impl StateMachine for Visits {
 
     fn apply(&mut self, _: Position, (page, wants_ticket): (String, bool)) -> Option<u64> {
         *self.pages.entry(page).or_default() += 1;
-        self.tickets += 1;
-        wants_ticket.then_some(self.tickets)
+        *self.tickets += 1;
+        wants_ticket.then_some(*self.tickets)
     }
 }
 

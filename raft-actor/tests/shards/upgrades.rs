@@ -15,7 +15,7 @@ use crate::support::simulate;
 const KEY: &[u8] = b"key";
 
 /// The command of one release.
-trait Release: Clone + Default + Serialize + DeserializeOwned + Send + 'static {
+trait Release: Clone + Default + PartialEq + Serialize + DeserializeOwned + Send + 'static {
     const VERSION: u32;
 
     /// Returns the amount to add, if the command names one.
@@ -24,13 +24,13 @@ trait Release: Clone + Default + Serialize + DeserializeOwned + Send + 'static {
     }
 }
 
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 enum Old {
     #[default]
     Increment,
 }
 
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 enum New {
     #[default]
     Increment,
@@ -38,7 +38,7 @@ enum New {
 }
 
 /// Adds a field to the old command. Its encoding begins with that of [`Old`].
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Extended(Old, u64);
 
 impl Release for Old {

@@ -35,6 +35,10 @@ impl StateMachine for Slow {
     fn restore(&mut self, _: &mut dyn Read) -> Result<(), StateMachineError> {
         Ok(())
     }
+
+    fn check_snapshot(_: &mut dyn Read) -> Result<(), StateMachineError> {
+        Ok(())
+    }
 }
 
 #[test]

@@ -35,7 +35,7 @@ const NOT_RUNNABLE: &str = "an `Interface` only describes a service for its clie
 
 impl<W, O, Q, A> StateMachine for Interface<W, O, Q, A>
 where
-    W: Serialize + DeserializeOwned + Send + 'static,
+    W: PartialEq + Serialize + DeserializeOwned + Send + 'static,
     O: Serialize + DeserializeOwned + Send + 'static,
     Q: 'static,
     A: 'static,
@@ -79,6 +79,12 @@ where
 impl<W, O, Q, A> Default for Interface<W, O, Q, A> {
     fn default() -> Self {
         Interface(PhantomData)
+    }
+}
+
+impl<W, O, Q, A> PartialEq for Interface<W, O, Q, A> {
+    fn eq(&self, _: &Self) -> bool {
+        true
     }
 }
 

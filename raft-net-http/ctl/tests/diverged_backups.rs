@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Has another state on each replica.
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct Ticket(u64);
 
 impl Default for Ticket {

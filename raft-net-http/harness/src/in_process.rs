@@ -56,6 +56,10 @@ impl StateMachine for Queue {
         self.0 = bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
         Ok(())
     }
+
+    fn check_snapshot(reader: &mut dyn Read) -> Result<(), StateMachineError> {
+        StateMachine::restore(&mut Self::default(), reader)
+    }
 }
 
 impl Queries for Queue {

@@ -5,10 +5,10 @@ use std::collections::HashMap;
 use raft_service::{Error, Position, Queries, Service, StateMachine, tokio, web};
 use serde::{Deserialize, Serialize};
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Map(HashMap<String, String>);
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 enum Command {
     Put { key: String, value: String },
     Delete { key: String },

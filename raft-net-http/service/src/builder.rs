@@ -71,7 +71,7 @@ impl<K: Kind> Builder<K> {
     ///
     /// ```no_run
     /// # use raft_service::{Position, StateMachine};
-    /// # #[derive(serde::Serialize, serde::Deserialize)] struct Counter(u64);
+    /// # #[derive(PartialEq, serde::Serialize, serde::Deserialize)] struct Counter(u64);
     /// # impl StateMachine for Counter {
     /// #     type Command = u64; type Output = u64;
     /// #     fn apply(&mut self, _: Position, _: u64) -> u64 { 0 }

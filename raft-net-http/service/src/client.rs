@@ -22,7 +22,7 @@ pub type ShardClient<S> = raft_actor::ShardClient<SerdeMachine<S>>;
 /// # Errors
 ///
 /// The same as [`raft_actor_client::connect`].
-pub async fn connect<S: StateMachine<Command: Clone> + Serialize + DeserializeOwned>(
+pub async fn connect<S: StateMachine<Command: Clone> + PartialEq + Serialize + DeserializeOwned>(
     addresses: impl IntoIterator<Item = impl AsRef<str>>,
     options: impl Into<ConnectOptions>,
 ) -> Result<Client<S>, ClientError> {
@@ -34,7 +34,7 @@ pub async fn connect<S: StateMachine<Command: Clone> + Serialize + DeserializeOw
 /// # Errors
 ///
 /// The same as [`raft_actor_client::connect_named`].
-pub async fn connect_named<S: StateMachine<Command: Clone> + Serialize + DeserializeOwned>(
+pub async fn connect_named<S: StateMachine<Command: Clone> + PartialEq + Serialize + DeserializeOwned>(
     addresses: impl IntoIterator<Item = impl AsRef<str>>,
     name: impl Into<String>,
     options: impl Into<ConnectOptions>,

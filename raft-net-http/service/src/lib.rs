@@ -58,7 +58,7 @@ pub use {
     raft_actor::{
         self, BatchStateMachine, ClientConfig, ClusterTime, Consistency, Feed, FeedError, FeedEvent,
         FeedReader, FeedView, NamedOutbox, Outbox, OutboxFull, Position, Queries, SerdeMachine, ShardId,
-        Sharded, SnapshotView, StateMachine, StateMachineError, outbox, shards::shard_of,
+        Sharded, SnapshotView, StateMachine, StateMachineError, Transient, outbox, shards::shard_of,
     },
     raft_actor_admin::{self, prometheus_client},
     raft_actor_client::{

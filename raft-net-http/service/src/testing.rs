@@ -29,7 +29,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 ///
 /// ```
 /// # use raft_service::{Position, StateMachine};
-/// # #[derive(Default, serde::Serialize, serde::Deserialize)] struct Counter(u64);
+/// # #[derive(Default, PartialEq, serde::Serialize, serde::Deserialize)] struct Counter(u64);
 /// # impl StateMachine for Counter {
 /// #     type Command = u64; type Output = u64;
 /// #     fn apply(&mut self, _: Position, amount: u64) -> u64 { self.0 += amount; self.0 }

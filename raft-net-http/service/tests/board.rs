@@ -12,7 +12,7 @@ pub(crate) const CAPACITY: usize = 10;
 pub(crate) const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(3200);
 
 /// Keeps the latest events, and the number of each text. It ignores a known text, so a test can retry.
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 pub(crate) struct Board(Feed<String>, pub(crate) BTreeMap<String, u64>);
 
 impl Default for Board {

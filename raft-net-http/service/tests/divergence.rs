@@ -16,7 +16,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use crate::{sharded::until, support::patient};
 
 /// Has another state on each replica.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Ticket(u64);
 
 impl StateMachine for Ticket {

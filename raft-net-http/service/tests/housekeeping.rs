@@ -126,7 +126,7 @@ async fn backups_to_an_unwritable_destination_move_no_leadership() {
 /// The next serialization of a [`Cloned`] takes this, and blocks until the sender is gone.
 static GATE: Mutex<Option<mpsc::Receiver<()>>> = Mutex::new(None);
 
-#[derive(Deserialize)]
+#[derive(PartialEq, Deserialize)]
 #[serde(transparent)]
 struct Cloned(u64);
 

@@ -47,7 +47,7 @@ impl<'de> Deserialize<'de> for Blob {
     }
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Blobs;
 
 impl StateMachine for Blobs {

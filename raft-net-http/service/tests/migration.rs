@@ -16,10 +16,10 @@ use crate::support::settings;
 
 /// A state machine like that of the template in release 9cbe1214: postcard commands, and JSON snapshots.
 /// After its move to `Service`, an application can delete `snapshot`, but must keep `restore`.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Seats<const HAS_SNAPSHOT: bool = true>(BTreeMap<String, String>);
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 enum Command {
     Hold { seat: String, customer: String },
 }
@@ -44,6 +44,10 @@ impl<const HAS_SNAPSHOT: bool> StateMachine for Seats<HAS_SNAPSHOT> {
     fn restore(&mut self, reader: &mut dyn Read) -> Result<(), StateMachineError> {
         *self = serde_json::from_reader(reader)?;
         Ok(())
+    }
+
+    fn check_snapshot(reader: &mut dyn Read) -> Result<(), StateMachineError> {
+        StateMachine::restore(&mut Self::default(), reader)
     }
 }
 

@@ -38,10 +38,10 @@ enum Unit {
     Plain(Plain),
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct Echo<T>(PhantomData<T>);
 
-impl<T: Serialize + DeserializeOwned + Send + 'static> StateMachine for Echo<T> {
+impl<T: PartialEq + Serialize + DeserializeOwned + Send + 'static> StateMachine for Echo<T> {
     type Command = T;
     type Output = T;
 
@@ -50,7 +50,7 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> StateMachine for Echo<T> 
     }
 }
 
-async fn send<T: JsonSchema + Serialize + DeserializeOwned + Send + Sync + 'static>(
+async fn send<T: JsonSchema + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static>(
     flags: &[(&str, &str)],
     request: &str,
     body: &str,

@@ -77,7 +77,7 @@ async fn the_text_of_a_panic_forges_no_line_of_the_log() {
         assert!(log.contains(r"x\nforged\u001b") && log.contains("cannot apply the command"), "{log}");
         return assert!(!log.contains("\nforged") && !log.contains('\x1b'), "{log}");
     }
-    #[derive(serde::Serialize, serde::Deserialize)]
+    #[derive(PartialEq, serde::Serialize, serde::Deserialize)]
     struct Quoting;
 
     impl raft_service::StateMachine for Quoting {

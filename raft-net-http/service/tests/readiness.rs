@@ -10,7 +10,7 @@ use crate::support::{connect, exchange, settings};
 /// A command meets the test here when it begins, and again before it ends.
 static GATE: Barrier = Barrier::new(2);
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Gated(u64);
 
 impl StateMachine for Gated {

@@ -31,7 +31,7 @@ const PACK: &str = "application/vnd.raft-actor.msgpack";
 const PACK_BATCH: &str = "application/vnd.raft-actor.batch.v1+msgpack";
 const PACK_MARK: &[u8] = b"\xc1msgpk\xc1\x01";
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 enum Command {
     Add,
     Reset,
@@ -52,14 +52,14 @@ enum Command {
     Contacts(Vec<Contact>),
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Page {
     rows: Option<[[u64; 32]; 32]>,
 }
 
 macro_rules! contact {
     ($($field:ident)*) => {
-        #[derive(Clone, Serialize, Deserialize)]
+        #[derive(Clone, PartialEq, Serialize, Deserialize)]
         struct Contact {
             $($field: Option<String>,)*
         }
@@ -72,23 +72,23 @@ contact! {
     notes created_at updated_at external_id
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type")]
 enum Tagged {
     Rows { rows: Vec<BTreeMap<u8, u8>> },
     Track { points: Vec<Point> },
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Link(Option<Box<Link>>);
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Point {
     x: u8,
 }
 
 /// Counts the commands since the last `Reset`.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Count(u64);
 
 impl StateMachine for Count {

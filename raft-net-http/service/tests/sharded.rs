@@ -41,10 +41,10 @@ impl Sharded for Counters {
 }
 
 /// Keeps its commands. An output repeats the command, and an answer has all commands of the shard.
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct List<C>(Vec<C>);
 
-trait Item: Clone + Serialize + DeserializeOwned + Send + Sync + 'static {
+trait Item: Clone + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static {
     fn key(&self) -> &str {
         "key"
     }

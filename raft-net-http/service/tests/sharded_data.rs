@@ -122,7 +122,7 @@ fn a_directory_that_already_has_both_logs_still_opens() {
 
 /// The state machine of a composed program has postcard commands, and JSON snapshots. Its successor has no
 /// `snapshot`, and may have lost `restore`, too.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Sums<const HAS_SNAPSHOT: bool, const HAS_RESTORE: bool>(BTreeMap<String, u64>);
 
 impl<const HAS_SNAPSHOT: bool, const HAS_RESTORE: bool> StateMachine for Sums<HAS_SNAPSHOT, HAS_RESTORE> {

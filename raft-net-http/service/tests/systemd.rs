@@ -23,7 +23,7 @@ const READY: &str = "READY=1\n";
 const EXTEND: &str = "EXTEND_TIMEOUT_USEC=90000000\n";
 
 /// Files in the working directory of the node make this command slow or unreadable.
-#[derive(Clone, Serialize)]
+#[derive(Clone, PartialEq, Serialize)]
 struct Order(String);
 
 impl<'de> Deserialize<'de> for Order {
@@ -41,7 +41,7 @@ fn apply() {
     wait_until(TIMEOUT, "the end of the command", || !Path::new("slow").exists());
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Orders;
 
 impl StateMachine for Orders {

@@ -34,13 +34,13 @@ const EVENTS_PER_COMMAND: usize = 50;
 
 /// The events of a shard are 0, 1, 2 and so on. The outbox is too small for all of them, so the writers wait
 /// for the receiver, and still run during the faults.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Sequence {
     next: usize,
     outbox: Outbox<usize>,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 enum Command {
     Push { key: String, first: usize },
     Acknowledge(u64),

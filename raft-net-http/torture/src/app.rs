@@ -54,7 +54,7 @@ pub enum Form {
     Sharded,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Command {
     /// Returns the new count.
     Increment {
@@ -95,7 +95,7 @@ pub(crate) struct Incremented {
 }
 
 /// An event of the feed.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 enum Change {
     Incremented(Incremented),
     Noted(String),

@@ -17,7 +17,7 @@ use super::{
 use crate::store_format::Row;
 
 /// The row of a queue that has the empty key. Snapshots contain the names of the fields.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Head {
     /// The numbers of the latest event, of the last one that has left, and of the last acknowledged one.
     pub(super) last: u64,
@@ -86,11 +86,11 @@ impl<E> OutboxTable<E> {
     }
 }
 
-impl<E: Serialize + DeserializeOwned> Queue for FeedTable<E> {
+impl<E: PartialEq + Serialize + DeserializeOwned> Queue for FeedTable<E> {
     type Event = E;
 }
 
-impl<E: Serialize + DeserializeOwned> Queue for OutboxTable<E> {
+impl<E: PartialEq + Serialize + DeserializeOwned> Queue for OutboxTable<E> {
     type Event = E;
 }
 
@@ -143,7 +143,7 @@ impl View<'_> {
 
 impl Transaction<'_> {
     /// Adds an event to the feed, and returns its number. A full feed drops its oldest event.
-    pub fn publish<E: Serialize + DeserializeOwned>(
+    pub fn publish<E: PartialEq + Serialize + DeserializeOwned>(
         &mut self,
         feed: FeedTable<E>,
         at: Position,
@@ -154,7 +154,7 @@ impl Transaction<'_> {
 
     /// Adds an event to the outbox, and returns its number, unless the outbox is full. Call this before you
     /// change other tables.
-    pub fn enqueue<E: Serialize + DeserializeOwned>(
+    pub fn enqueue<E: PartialEq + Serialize + DeserializeOwned>(
         &mut self,
         outbox: OutboxTable<E>,
         at: Position,
@@ -214,7 +214,7 @@ impl Transaction<'_> {
         self.capacity(queue)
     }
 
-    fn push<E: Serialize + DeserializeOwned>(
+    fn push<E: PartialEq + Serialize + DeserializeOwned>(
         &mut self,
         mut head: Head,
         queue: FeedTable<E>,
@@ -234,7 +234,7 @@ impl Transaction<'_> {
     }
 }
 
-impl<E: Serialize + DeserializeOwned> Declared for FeedTable<E> {
+impl<E: PartialEq + Serialize + DeserializeOwned> Declared for FeedTable<E> {
     fn identity(&self) -> (&'static str, Kind) {
         (self.name, Kind::Feed)
     }
@@ -259,7 +259,7 @@ impl<E: Serialize + DeserializeOwned> Declared for FeedTable<E> {
     }
 }
 
-impl<E: Serialize + DeserializeOwned> Declared for OutboxTable<E> {
+impl<E: PartialEq + Serialize + DeserializeOwned> Declared for OutboxTable<E> {
     fn identity(&self) -> (&'static str, Kind) {
         (self.0.name, Kind::Outbox)
     }

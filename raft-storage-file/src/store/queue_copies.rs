@@ -36,12 +36,15 @@ fn events_of<Q: Queue>(queue: &Q) -> Table<u64, Q::Event> {
 
 impl View<'_> {
     /// Returns a copy of the feed, for a `Conversion`.
-    pub fn feed<E: Serialize + DeserializeOwned>(&self, feed: FeedTable<E>) -> Result<Feed<E>, StoreError> {
+    pub fn feed<E: PartialEq + Serialize + DeserializeOwned>(
+        &self,
+        feed: FeedTable<E>,
+    ) -> Result<Feed<E>, StoreError> {
         self.noted(cast(&self.fields(&feed)?.feed))
     }
 
     /// Returns a copy of the outbox, for a `Conversion`.
-    pub fn outbox<E: Serialize + DeserializeOwned>(
+    pub fn outbox<E: PartialEq + Serialize + DeserializeOwned>(
         &self,
         outbox: OutboxTable<E>,
     ) -> Result<Outbox<E>, StoreError> {
@@ -81,7 +84,7 @@ impl Transaction<'_> {
 
     /// Replaces the events of `table` with those of `feed`, for a `Conversion`. They keep their numbers,
     /// and the table keeps its capacity.
-    pub fn insert_feed<E: Serialize + DeserializeOwned>(
+    pub fn insert_feed<E: PartialEq + Serialize + DeserializeOwned>(
         &mut self,
         table: FeedTable<E>,
         feed: &Feed<E>,
@@ -90,7 +93,7 @@ impl Transaction<'_> {
     }
 
     /// Does the same as [`Transaction::insert_feed`] for an outbox. The waiting events keep waiting.
-    pub fn insert_outbox<E: Serialize + DeserializeOwned>(
+    pub fn insert_outbox<E: PartialEq + Serialize + DeserializeOwned>(
         &mut self,
         table: OutboxTable<E>,
         outbox: &Outbox<E>,

@@ -2,6 +2,7 @@
 
 use std::{fmt, io, sync::Arc};
 
+use bytes::Bytes;
 use raft_actor::{
     BatchStateMachine, ClusterTime, Digest, Encoding, FeedView, LogId, NodeId, Position, SnapshotView,
     StateMachine, StateMachineError,
@@ -137,6 +138,10 @@ impl<S: Store> StateMachine for Standalone<S> {
 
     fn is_retryable(output: &Self::Output) -> bool {
         S::is_retryable(output)
+    }
+
+    fn encode_command(command: &S::Command) -> Result<Bytes, StateMachineError> {
+        Encoding::MessagePack.encode_unchanged(command)
     }
 
     fn snapshot(&self) -> Option<SnapshotView> {

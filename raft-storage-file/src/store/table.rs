@@ -62,7 +62,7 @@ mod sealed {
 
     /// A feed or an outbox.
     pub trait Queue: Declared {
-        type Event: Serialize + DeserializeOwned;
+        type Event: PartialEq + Serialize + DeserializeOwned;
     }
 
     pub trait Declared: Sync {

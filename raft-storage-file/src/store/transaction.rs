@@ -7,7 +7,10 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use raft_actor::{Encoding, internal::add_changed_row};
+use raft_actor::{
+    Encoding,
+    internal::{add_changed_row, check_unchanged},
+};
 use redb::{ReadOnlyTable, ReadableTable, WriteTransaction};
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -156,11 +159,14 @@ impl<'a> View<'a> {
 pub struct Transaction<'a> {
     pub(super) view: View<'a>,
     pub(super) change: Change,
+    /// Whether `insert` refuses a value that would change. Never set for a command that may be acknowledged.
+    pub(super) compares_rows: bool,
 }
 
 impl<'a> Transaction<'a> {
-    /// Sets the value of a key. Fails if `V` can't decode the encoded value.
-    pub fn insert<K: Key + Borrow<Q>, V: Serialize + DeserializeOwned, Q: Key + ?Sized>(
+    /// Sets the value of a key. Fails unless the encoded value decodes to an equal one. Wrap a cache in
+    /// [`Transient`](raft_actor::Transient).
+    pub fn insert<K: Key + Borrow<Q>, V: PartialEq + Serialize + DeserializeOwned, Q: Key + ?Sized>(
         &mut self,
         table: Table<K, V>,
         key: &Q,
@@ -168,15 +174,19 @@ impl<'a> Transaction<'a> {
     ) -> Result<(), StoreError> {
         let failed =
             |cause| StoreError::new(format!("cannot encode a value for the table `{}`: {cause}", table.name));
-        let value = self.noted(Encoding::encode_row_value(value).map_err(failed))?;
-        // An unreadable row would break every snapshot, and possibly every start.
-        self.noted(Encoding::decode_row_value::<V>(&value).map_err(|cause| {
-            StoreError::new(format!(
-                "cannot read back a new value of the table `{}`: {cause}; correct its serde attributes",
-                table.name
-            ))
-        }))?;
-        self.set(&self.key_in(table.name, key)?, Some(value)).map(drop)
+        let encoded = self.noted(Encoding::encode_row_value(value).map_err(failed))?;
+        let refused = |cause: &dyn fmt::Display| {
+            StoreError::new(format!("cannot read back a new value of the table `{}`: {cause}", table.name))
+        };
+        // An unreadable row would break every snapshot, and possibly every start. So every node decodes it:
+        // the leader may have crashed before it applied the entry.
+        let read = Encoding::decode_row_value::<V>(&encoded);
+        let read =
+            self.noted(read.map_err(|it| refused(&format_args!("{it}; correct its serde attributes"))))?;
+        if self.compares_rows {
+            self.noted(check_unchanged(value, &read).map_err(|cause| refused(&cause)))?;
+        }
+        self.set(&self.key_in(table.name, key)?, Some(encoded)).map(drop)
     }
 
     /// Removes a key, and returns whether it was there.
@@ -194,7 +204,11 @@ impl<'a> Transaction<'a> {
         schema: Schema,
     ) -> Result<Transaction<'a>, StoreError> {
         let rows = database.health.guard(|| Ok(write.open_table(ROWS)?))?;
-        Ok(Transaction { view: View::new(Source::Write(rows), database, schema), change: Change::default() })
+        Ok(Transaction {
+            view: View::new(Source::Write(rows), database, schema),
+            change: Change::default(),
+            compares_rows: true,
+        })
     }
 
     /// Called before each entry. Returns whether the capacities have changed.

@@ -46,6 +46,10 @@ impl StateMachine for Counters {
     fn restore(&mut self, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
         Ok(reader.read_exact(&mut self.0)?)
     }
+
+    fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        StateMachine::restore(&mut Self::default(), reader)
+    }
 }
 
 impl Queries for Counters {

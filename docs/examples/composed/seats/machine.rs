@@ -15,7 +15,7 @@ struct Reservation {
     expires: Option<ClusterTime>,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Command {
     Hold { seat: String, customer: String, seconds: u64 },
     Confirm { seat: String, customer: String },
@@ -60,6 +60,10 @@ impl StateMachine for Seats {
     fn restore(&mut self, reader: &mut dyn Read) -> Result<(), StateMachineError> {
         *self = serde_json::from_reader(reader)?;
         Ok(())
+    }
+
+    fn check_snapshot(reader: &mut dyn Read) -> Result<(), StateMachineError> {
+        Self::default().restore(reader)
     }
 }
 

@@ -4,14 +4,14 @@ use raft_service::{Error, Position, Service, StateMachine, tokio, web};
 use serde::{Deserialize, Serialize};
 
 /// The requests of clients.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 enum Command {
     Add(String),
     Take,
 }
 
 /// The waiting jobs, oldest first. Each has a number.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Queue {
     jobs: VecDeque<String>,
     last_number: u64,

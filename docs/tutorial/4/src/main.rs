@@ -8,7 +8,7 @@ use raft_service::{ClusterTime, Error, ErrorKind, Position, Service, StateMachin
 use serde::{Deserialize, Serialize};
 
 /// The requests of clients.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 enum Command {
     Add(String),
     /// Takes a job for this long.
@@ -18,7 +18,7 @@ enum Command {
 
 // ANCHOR: queue
 /// The waiting jobs, oldest first. Each has a number.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Queue {
     jobs: VecDeque<String>,
     /// The jobs that workers have taken, and when each lease ends.

@@ -7,7 +7,7 @@ use raft_service::{ClusterTime, Error, ErrorKind, Position, Queries, StateMachin
 use serde::{Deserialize, Serialize};
 
 /// The requests of clients.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     Add(String),
     /// Takes a job for this long.
@@ -18,7 +18,7 @@ pub enum Command {
 }
 
 /// The waiting jobs, oldest first. Each has a number.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 pub struct Queue {
     jobs: VecDeque<String>,
     /// The jobs that workers have taken, and when each lease ends.

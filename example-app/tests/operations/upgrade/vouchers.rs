@@ -7,7 +7,7 @@ use raft_service::{Error, IdempotencyKey, Login, Position, Service, StateMachine
 use serde::{Deserialize, Serialize};
 
 /// Counts the commands, each of which is a date.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Vouchers(u64);
 
 impl StateMachine for Vouchers {

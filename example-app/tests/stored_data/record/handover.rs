@@ -5,7 +5,7 @@ use std::{thread, time::Duration};
 use raft_service::{Position, Service, StateMachine};
 use serde::{Deserialize, Serialize};
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Sum(u64);
 
 impl StateMachine for Sum {

@@ -70,6 +70,10 @@ impl StateMachine for Empty {
         self.applied.store(u64::from_le_bytes(applied), Ordering::Relaxed);
         Ok(())
     }
+
+    fn check_snapshot(_: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        Ok(())
+    }
 }
 
 /// Uses the same snapshot settings as the openraft benchmark: the interval, and the number of log entries to

@@ -38,7 +38,6 @@ pub(crate) trait AnyMachine: Send {
         records: &Records,
         reader: &mut dyn io::Read,
     ) -> Result<(), StateMachineError>;
-    fn lacks_restore_method(&mut self) -> Result<bool, StateMachineError>;
     fn digest(&mut self) -> Result<Option<Digest>, StateMachineError>;
     fn raise_counters(&mut self, floor: u64) -> Result<(), StateMachineError>;
 }
@@ -137,10 +136,6 @@ impl<S: BatchStateMachine> AnyMachine for Typed<S> {
         reader: &mut dyn io::Read,
     ) -> Result<(), StateMachineError> {
         self.state.restore_in_one_pass(records, reader)
-    }
-
-    fn lacks_restore_method(&mut self) -> Result<bool, StateMachineError> {
-        self.state.lacks_restore_method()
     }
 
     fn digest(&mut self) -> Result<Option<Digest>, StateMachineError> {

@@ -21,7 +21,7 @@ use crate::{
         routing::Router,
         shard_of, shard_of_command,
     },
-    state_machine::{StateMachineError, explain_encoding},
+    state_machine::{StateMachineError, encode_checked, explain_encoding},
     types::ShardId,
 };
 
@@ -35,7 +35,7 @@ impl<S: Sharded> ShardedNode<S> {
     ) -> Result<KeyedOutput<S::Output>, WriteError> {
         let shards = self.0.shard_count().await?;
         let (shard, since) = (shard_of_command::<S>(&command, shards)?, S::since(&command));
-        let encoded = S::encode_command(&command).map_err(unencodable)?;
+        let encoded = encode_checked::<S>(&command).map_err(|reason| WriteError::Rejected { reason })?;
         drop(command);
         let home = shard_of(&request.key, shards);
         let key = KeyUse::new(request, &self.0.config, Some((shard, shards.into())));

@@ -21,9 +21,7 @@ use crate::{
         Sharded,
         requests::{Input, OWN_TYPES, Outcome, Output, Reply, Request, Target},
     },
-    state_machine::{
-        BatchStateMachine, Encoding, StateMachineError, build_of, check_decodable, encode, encode_or_explain,
-    },
+    state_machine::{BatchStateMachine, Encoding, StateMachineError, build_of, encode, encode_checked},
     types::{LogId, LogIndex, NodeId, ShardId, Term},
 };
 
@@ -160,8 +158,7 @@ impl<S: Sharded> Application for Typed<S> {
 
     fn encode_write(&self, write: SessionCommand<Input>) -> Result<(Bytes, u32), String> {
         let write = write.map(Input::take);
-        let command = encode_or_explain::<Sessions<S>>(&write)?;
-        check_decodable::<Sessions<S>>(&command)?;
+        let command = encode_checked::<Sessions<S>>(&write)?;
         Ok((command, Sessions::<S>::since(&write)))
     }
 

@@ -81,7 +81,7 @@ pub(crate) enum Stage {
 }
 
 /// A command in the log of a data group.
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 pub(crate) enum GroupCommand<W> {
     Write(ShardId, W),
     /// Creates the first generation of these shards.
@@ -91,7 +91,7 @@ pub(crate) enum GroupCommand<W> {
 }
 
 /// A step of a move. The [module](crate::shards) describes them.
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 pub(crate) enum Step {
     /// `version` is the version of the application that the next group uses.
     Freeze {
@@ -509,6 +509,7 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
     const INFO: MachineInfo = MachineInfo {
         restores_atomically: true,
         receives_skipped_commands: true,
+        checks_commands: S::INFO.checks_commands,
         has_receipts: true,
         application_part: |command| (Sessions::<S>::INFO.application_part)(write_in(command)?),
         // A write can reach the log before its shard exists. A snapshot at that entry would lack the shard.

@@ -138,7 +138,7 @@ pub enum MapError {
 }
 
 /// A command in the log of the shard map.
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 pub(crate) enum MapCommand {
     /// Sets up a new cluster. The numbers are in the log because the settings of the nodes may differ.
     Create {

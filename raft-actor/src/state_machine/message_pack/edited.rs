@@ -13,7 +13,7 @@ use super::{
     read, round_trip,
     tokens::{Token, Tokens},
 };
-use crate::state_machine::Encoding;
+use crate::state_machine::{Encoding, comparison::check_unchanged};
 
 /// Where the bytes for [`recode`] come from.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +37,18 @@ pub fn recode<T: Serialize + DeserializeOwned>(bytes: &[u8], origin: Origin) -> 
         Origin::Text => decode_edited(bytes)?,
     };
     Ok(Encoder::new(DEPTH_MAX).encode(&value)?.bytes)
+}
+
+/// Does the same for the store. An imported row must decode to the value in its text.
+pub fn recode_row<T: PartialEq + Serialize + DeserializeOwned>(
+    bytes: &[u8],
+    origin: Origin,
+) -> Result<Vec<u8>, Fault> {
+    let Origin::Text = origin else { return recode::<T>(bytes, origin) };
+    let value: T = decode_edited(bytes)?;
+    let row = Encoder::new(DEPTH_MAX).encode(&value)?.bytes;
+    check_unchanged(&value, &decode_state(&row)?)?;
+    Ok(row)
 }
 
 /// Fails for any field that `T` does not have or keep. Text does not mark the keys of a flattened map.

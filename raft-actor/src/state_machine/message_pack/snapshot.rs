@@ -1,4 +1,4 @@
-//! Writes, checks and restores a state without keeping its whole encoding in memory.
+//! Writes a state, and checks and restores it without keeping its whole encoding in memory.
 //!
 //! Two cases need the bytes more than once: the search for a lost field, and the second reading of
 //! `Some(None)`. [`restore`] then fails, and the node opens the snapshot again. [`check`] has only one
@@ -6,6 +6,7 @@
 
 use std::{
     any::TypeId,
+    borrow::Borrow,
     collections::BTreeMap,
     io::{self, Read, Write},
     sync::{Mutex, PoisonError},
@@ -21,13 +22,13 @@ use super::{
     decoder::Decoder,
     encoder::{Encoder, Sink},
     items::ValueHash,
-    round_trip,
+    read, round_trip,
     stream::{Blocks, Stream},
     tokens::Tokens,
 };
 use crate::{
     entry::SnapshotView,
-    state_machine::{StateMachineError, budget::spend},
+    state_machine::{StateMachineError, budget::spend, comparison::check_equal, discard},
 };
 
 /// Up to this size, a snapshot is simply buffered.
@@ -40,36 +41,39 @@ const PIECE_BYTES: usize = 33 << 20;
 /// global because `check_snapshot` receives nothing but the bytes, whose format has no place for it.
 static HAS_SOMES: Mutex<BTreeMap<TypeId, bool>> = Mutex::new(BTreeMap::new());
 
-/// Encodes the state immediately. The view frees the bytes while it writes them.
-pub(crate) fn capture<T: Serialize + 'static>(state: &T) -> SnapshotView {
-    capture_value(TypeId::of::<T>(), &|encoder| encoder.encode(state))
+/// Fails unless the input decodes to the state. The flag says whether that contains a `Some(None)`.
+type Compare<'a> = &'a dyn Fn(&mut dyn Read, bool) -> Result<(), StateMachineError>;
+
+/// Encodes and compares the state immediately. The view frees the bytes while it writes them.
+pub(crate) fn capture<T: PartialEq + Serialize + DeserializeOwned + 'static>(state: &T) -> SnapshotView {
+    capture_value(TypeId::of::<T>(), &|encoder| encoder.encode(state), &|it, somes| compare(state, it, somes))
 }
 
-fn capture_value(id: TypeId, state: Value<'_>) -> SnapshotView {
-    let (mut pieces, mut last) = (Vec::new(), STATE_MARK.to_vec());
-    let encoded = encode_for_check(id, state, &mut |bytes| {
-        if last.len() + bytes.len() > last.capacity().max(SMALL_BYTES) {
-            pieces.push(std::mem::replace(&mut last, Vec::with_capacity(PIECE_BYTES.max(bytes.len()))));
-        }
-        last.extend_from_slice(bytes);
-        Ok(())
+fn capture_value(id: TypeId, state: Value<'_>, compare: Compare<'_>) -> SnapshotView {
+    let pieces = encode_pieces(id, state).and_then(|(pieces, has_somes)| {
+        compare(&mut Pieces::of(pieces.iter()), has_somes).map_err(unreadable)?;
+        Ok(pieces)
     });
-    last.shrink_to_fit();
-    pieces.push(last);
     Box::new(move |writer| {
-        encoded?;
+        let pieces = pieces?;
+        writer.write_all(&STATE_MARK)?;
         pieces.into_iter().try_for_each(|piece| writer.write_all(&piece))
     })
 }
 
-/// Encodes the state directly into the writer.
-pub(crate) fn write<T: Serialize + 'static>(state: &T, writer: &mut dyn Write) -> io::Result<()> {
-    write_value(TypeId::of::<T>(), &|encoder| encoder.encode(state), writer)
+/// Compares the state, and then encodes it directly into the writer.
+pub(crate) fn write<T: PartialEq + Serialize + DeserializeOwned + 'static>(
+    state: &T,
+    writer: &mut dyn Write,
+) -> io::Result<()> {
+    let compare: Compare<'_> = &|input, has_somes| compare(state, input, has_somes);
+    write_value(TypeId::of::<T>(), &|encoder| encoder.encode(state), compare, writer)
 }
 
-fn write_value(id: TypeId, state: Value<'_>, writer: &mut dyn Write) -> io::Result<()> {
-    // The check starts with the first bytes, and must already know about `Some(None)`.
-    encode_for_check(id, state, &mut |_| Ok(()))?;
+fn write_value(id: TypeId, state: Value<'_>, compare: Compare<'_>, writer: &mut dyn Write) -> io::Result<()> {
+    // The second state takes the memory of the pieces that it has read.
+    let (pieces, has_somes) = encode_pieces(id, state)?;
+    compare(&mut Pieces::of(pieces.into_iter()), has_somes).map_err(unreadable)?;
     writer.write_all(&STATE_MARK)?;
     let mut failure = None;
     let encoded = encode(state, &mut |bytes| {
@@ -78,10 +82,71 @@ fn write_value(id: TypeId, state: Value<'_>, writer: &mut dyn Write) -> io::Resu
     failure.map_or(encoded.map(drop).map_err(invalid), Err)
 }
 
-fn encode_for_check(id: TypeId, state: Value<'_>, sink: Sink<'_>) -> io::Result<()> {
-    let somes = encode(state, sink).map_err(invalid)?;
-    *HAS_SOMES.lock().unwrap_or_else(PoisonError::into_inner).entry(id).or_default() |= somes > 0;
-    Ok(())
+/// Also returns whether the state contains a `Some(None)`, and notes that for [`check`].
+fn encode_pieces(id: TypeId, state: Value<'_>) -> io::Result<(Vec<Vec<u8>>, bool)> {
+    let (mut pieces, mut last) = (Vec::new(), Vec::new());
+    let somes = encode(state, &mut |bytes| {
+        if last.len() + bytes.len() > last.capacity().max(SMALL_BYTES) {
+            pieces.push(std::mem::replace(&mut last, Vec::with_capacity(PIECE_BYTES.max(bytes.len()))));
+        }
+        last.extend_from_slice(bytes);
+        Ok(())
+    });
+    let has_somes = somes.map_err(invalid)? > 0;
+    *HAS_SOMES.lock().unwrap_or_else(PoisonError::into_inner).entry(id).or_default() |= has_somes;
+    last.shrink_to_fit();
+    pieces.push(last);
+    Ok((pieces, has_somes))
+}
+
+/// Compares only the values. [`check`] compares the encodings, while commands continue.
+fn compare<T: PartialEq + Serialize + DeserializeOwned>(
+    state: &T,
+    input: &mut dyn Read,
+    has_somes: bool,
+) -> Result<(), StateMachineError> {
+    let restored: T = if has_somes {
+        let mut bytes = Vec::new();
+        input.read_to_end(&mut bytes)?;
+        read(&bytes, DEPTH_MAX).map_err(Error::custom)?.0
+    } else {
+        decode_stream(input)?.0
+    };
+    let compared = check_equal(state, &restored);
+    discard(restored);
+    Ok(compared?)
+}
+
+/// Reads the pieces of an encoded state, and drops each one at its end.
+struct Pieces<I: Iterator> {
+    rest: I,
+    current: Option<I::Item>,
+    position: usize,
+}
+
+impl<I: Iterator> Pieces<I> {
+    fn of(mut rest: I) -> Pieces<I> {
+        Pieces { current: rest.next(), rest, position: 0 }
+    }
+}
+
+impl<I: Iterator<Item: Borrow<Vec<u8>>>> Read for Pieces<I> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        // This tells the watchdog that the work advances.
+        spend(0).map_err(invalid)?;
+        while let Some(piece) = &self.current {
+            let piece: &Vec<u8> = piece.borrow();
+            if self.position < piece.len() {
+                return (&piece[self.position..]).read(buffer).inspect(|count| self.position += count);
+            }
+            (self.current, self.position) = (self.rest.next(), 0);
+        }
+        Ok(0)
+    }
+}
+
+fn unreadable(cause: StateMachineError) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("cannot read the snapshot back: {cause}"))
 }
 
 /// Returns the number of `Some`s around nulls.
@@ -130,14 +195,18 @@ fn decode<T: Serialize + DeserializeOwned>(
     reader: &mut dyn Read,
     is_check: bool,
 ) -> Result<T, StateMachineError> {
+    let (state, input) = decode_stream::<T>(reader)?;
+    input.compare(&|encoder| encoder.encode(&state), is_check)?;
+    Ok(state)
+}
+
+fn decode_stream<T: DeserializeOwned>(reader: &mut dyn Read) -> Result<(T, Input), StateMachineError> {
     let mut state = None;
     let input = read_with(reader, &mut |decoder| {
         state = Some(T::deserialize(decoder)?);
         Ok(())
     })?;
-    let state = state.expect("decoding has succeeded");
-    input.compare(&|encoder| encoder.encode(&state), is_check)?;
-    Ok(state)
+    Ok((state.expect("decoding has succeeded"), input))
 }
 
 /// What remains of the bytes of a decoded state.

@@ -6,7 +6,7 @@ use raft_service::{Position, Queries, Sharded, StateMachine};
 
 pub type Rows = Vec<(String, String)>;
 
-#[derive(Default, serde::Serialize, serde::Deserialize)]
+#[derive(Default, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Map {
     pub entries: HashMap<String, String>,
     writes: u64,

@@ -137,7 +137,7 @@ impl RemoteConnection {
                 (headers, command)
             }
         };
-        Ok((headers, Body::new(S::ENCODING, command)))
+        Ok((headers, Body { encoding: S::ENCODING, bytes: S::ENCODING.encode_unchanged(command) }))
     }
 }
 

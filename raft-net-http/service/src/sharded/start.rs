@@ -32,7 +32,8 @@ where
     SerdeMachine<S>: Sharded,
 {
     /// Starts the node of this process, like [`Service::start`](crate::Service::start). `S` implements
-    /// `StateMachine`, `Queries`, [`Sharded`], `Serialize` and `Deserialize`. `Default` is an empty shard.
+    /// `StateMachine`, `Queries`, [`Sharded`], `PartialEq`, `Serialize` and `Deserialize`. `Default` is an
+    /// empty shard.
     ///
     /// A new cluster has 256 shards in 4 data groups. They share one log in the data directory, as
     /// `SharedGroupStorage` describes.

@@ -28,7 +28,7 @@ use crate::{
     witness,
 };
 
-impl<S: StateMachine + Serialize + DeserializeOwned> Service<S> {
+impl<S: StateMachine + PartialEq + Serialize + DeserializeOwned> Service<S> {
     /// Starts the node of this process. `state` is the state before the first command. Call this in `main`,
     /// on an actix or tokio runtime, and then call [`Service::serve`].
     ///

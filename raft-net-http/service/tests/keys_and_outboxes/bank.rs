@@ -15,7 +15,7 @@ pub(super) const NO_JOB: &str = "no job";
 /// The only retryable output.
 pub(super) const LATER: &str = "later";
 
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(super) enum Change {
     Create,
     /// Creates a missing account, and returns the balance.
@@ -49,7 +49,7 @@ impl Change {
 /// An account and its change.
 type Command = (String, Change);
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Bank(BTreeMap<String, u64>);
 
 impl StateMachine for Bank {

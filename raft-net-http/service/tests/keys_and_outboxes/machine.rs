@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 pub(super) const CAPACITY: u64 = 6;
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(super) enum Command {
     Pay {
         account: String,
@@ -31,7 +31,7 @@ fn erased(command: &Command) -> Option<impl Fn(&Total) -> bool> {
     Some(move |output: &Total| *output == Some(*total))
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 pub(super) struct Till {
     totals: BTreeMap<String, u64>,
     mails: Outbox<u64>,

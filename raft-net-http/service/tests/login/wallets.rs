@@ -22,7 +22,7 @@ impl Identity for User {
     }
 }
 
-#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(super) struct Deposit {
     pub(super) bank: String,
     pub(super) cents: u64,
@@ -45,7 +45,7 @@ impl RoutingKey for Balance {
     }
 }
 
-#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(super) struct By<T> {
     user: String,
     token: String,
@@ -67,7 +67,7 @@ pub(super) fn query_of(User { name, token }: User, request: Balance) -> Result<B
 }
 
 /// The cents of each user and bank.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Wallets(BTreeMap<(String, String), u64>);
 
 impl StateMachine for Wallets {

@@ -13,7 +13,7 @@ use super::{await_notice, initial_states::await_compaction, post, serving};
 use crate::support::{connect, eventually, exchange, settings};
 
 /// The command `true` adds an order if there is room, and `false` makes room. Both return the orders so far.
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct Shop<const CAPACITY: usize, const RETRIES: bool = false> {
     orders: u64,
     charges: Outbox<()>,

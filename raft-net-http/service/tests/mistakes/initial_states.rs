@@ -14,7 +14,7 @@ use super::await_notice;
 use crate::support::settings;
 
 /// A command sells the next free seat to a buyer. Both commands and queries return the buyer's seat.
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct Office<const FIRST: u8> {
     free: Vec<u8>,
     sold: Vec<(String, u8)>,

@@ -52,7 +52,7 @@ async fn the_status_names_calls_without_their_effect() {
     serving(raft, |_| {}, |address| names[..2].iter().for_each(|name| await_notice(address, name))).await;
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Shared(Outbox<u8>);
 
 impl StateMachine for Shared {

@@ -96,7 +96,7 @@ async fn a_conversion_loses_no_waiting_event_and_repeats_no_key() {
 }
 
 /// Has other types for its events and its outputs.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Tally {
     effects: Outbox<String>,
 }

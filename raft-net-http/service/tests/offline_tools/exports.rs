@@ -86,10 +86,10 @@ async fn random_states_come_back_equal_in_every_form() {
     assert!(equal >= 10, "only {equal} of 30 states were exported");
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Any<T>(pub(super) T);
 
-impl<T: Serialize + serde::de::DeserializeOwned + Send + 'static> StateMachine for Any<T> {
+impl<T: PartialEq + Serialize + serde::de::DeserializeOwned + Send + 'static> StateMachine for Any<T> {
     type Command = ();
     type Output = ();
 
@@ -97,7 +97,7 @@ impl<T: Serialize + serde::de::DeserializeOwned + Send + 'static> StateMachine f
 }
 
 /// A map that keeps a repeated key.
-#[derive(Default)]
+#[derive(Default, PartialEq)]
 struct Twice;
 
 impl Serialize for Twice {
@@ -128,7 +128,7 @@ async fn an_import_refuses_an_edit_that_the_type_would_not_keep() {
 }
 
 /// Its snapshot has a field that serde skips.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Hidden {
     #[serde(skip)]
     secret: u8,
@@ -154,7 +154,7 @@ impl StateMachine for Hidden {
 async fn an_export_names_what_it_cannot_keep() {
     let folder = Folder::new();
     let empty = empty_backup(&folder).await;
-    fn export<S: StateMachine + Default + Serialize + serde::de::DeserializeOwned>(
+    fn export<S: StateMachine + Default + PartialEq + Serialize + serde::de::DeserializeOwned>(
         conversion: Conversion,
         state: S,
     ) -> Result<String, String> {

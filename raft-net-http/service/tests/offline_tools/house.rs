@@ -67,7 +67,9 @@ pub(super) struct Lot<P> {
 }
 
 /// How a release stores a price.
-pub(super) trait Schema: Clone + Serialize + DeserializeOwned + Send + Sync + 'static {
+pub(super) trait Schema:
+    Clone + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static
+{
     const VERSION: u32 = 2;
     /// Whether `Split` into 0 parts panics.
     const HAS_BUG: bool = false;

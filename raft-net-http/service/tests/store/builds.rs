@@ -25,7 +25,7 @@ use crate::{
 /// Stores a padded number, which one build decodes as `u64` and another one as `u8`.
 struct Numbers<N>(N);
 
-impl<N: Serialize + DeserializeOwned + TryFrom<u64> + 'static> Store for Numbers<N> {
+impl<N: PartialEq + Serialize + DeserializeOwned + TryFrom<u64> + 'static> Store for Numbers<N> {
     type Command = (u32, u64);
     type Output = ();
     const TABLES: &[&dyn AnyTable] = &[&Table::<u32, (N, String)>::new("numbers")];

@@ -17,7 +17,7 @@ use super::{ITEMS, count};
 struct OrderId(u64);
 newtype_key!(OrderId(u64));
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Order {
     customer: String,
     day: u32,

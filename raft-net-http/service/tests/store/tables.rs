@@ -113,7 +113,7 @@ async fn a_backup_restores_rows_deadlines_and_queues_and_raises_counters() {
     raft.node().shutdown().await;
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct NewItem {
     pub(super) count: u64,
     tags: HashSet<String>,
@@ -169,7 +169,7 @@ async fn a_release_adds_a_table_and_a_field_and_the_old_one_never_drops_their_da
     assert_eq!(old.write(add("apple")).await.unwrap(), 3);
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct WithoutDefault {
     #[serde(skip_serializing_if = "String::is_empty")]
     text: String,
@@ -198,6 +198,35 @@ async fn a_command_fails_if_its_row_would_be_unreadable() {
     let text = raft.read(|tables| tables.get(TEXT, &())).await.unwrap().unwrap().unwrap().text;
     assert_eq!(text, "readable");
     raft.write("later".into()).await.unwrap();
+}
+
+#[derive(PartialEq, Serialize, Deserialize)]
+struct Owned {
+    #[serde(skip)]
+    owner: u8,
+}
+
+const OWNED: Table<(), Owned> = Table::new("owned");
+
+impl Store for Owned {
+    type Command = u8;
+    type Output = ();
+    const TABLES: &[&dyn AnyTable] = &[&OWNED];
+
+    fn apply(tables: &mut Transaction, _: Position, owner: u8) -> StoreResult<()> {
+        tables.insert(OWNED, &(), &Owned { owner })
+    }
+}
+
+#[tokio::test]
+async fn a_command_fails_if_its_row_would_change() {
+    let data = tempfile::tempdir().unwrap();
+    let raft = alone::<Owned>(data.path()).await.unwrap();
+    raft.write(0).await.unwrap();
+    raft.write(1).await.unwrap_err();
+    let reason = raft.node().status().await.recent_apply_failure.unwrap();
+    assert!(reason.contains("`owned`") && reason.contains("`Transient`"), "{reason}");
+    raft.write(0).await.unwrap();
 }
 
 #[tokio::test]

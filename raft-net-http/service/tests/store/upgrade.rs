@@ -23,7 +23,7 @@ use crate::{
     support::{TIMEOUT, eventually},
 };
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 enum Command {
     Add(String),
     Label(String),

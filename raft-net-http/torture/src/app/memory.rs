@@ -12,7 +12,7 @@ use super::{
     Change, Command, FEED_CAPACITY, Incremented, NOTE_KEY, OUTBOX_CAPACITY, REMIND_AFTER, panic_until,
 };
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Memory<const IS_CLONED: bool = false> {
     counts: BTreeMap<String, u64>,
     values: BTreeMap<String, String>,

@@ -11,7 +11,7 @@ use super::outboxes::{Event, has_events};
 
 pub(super) const KEYS: u8 = 6;
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Counters {
     counts: BTreeMap<u8, i64>,
     /// Only digests and snapshots show this, so the responses of a diverged replica can still be checked.

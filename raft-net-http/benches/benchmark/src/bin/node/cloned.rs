@@ -4,7 +4,7 @@ use raft_service::{Position, Service, StateMachine, tokio};
 
 use crate::plain::map::Rows;
 
-#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 struct Map(imbl::OrdMap<String, String>);
 
 impl StateMachine for Map {
