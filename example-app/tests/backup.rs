@@ -121,7 +121,7 @@ fn the_log_mentions_a_backup_and_a_restore_with_the_old_cluster_id() {
 }
 
 /// Returns the last index once the receipt of the last write is committed.
-fn settled_index(cluster: &Cluster, leader: u64) -> u64 {
+fn settled_index(cluster: &Cluster, leader: usize) -> u64 {
     let status = || cluster.status(leader).expect("the node runs");
     wait_until(TIMEOUT, "the last receipt", || {
         let last = status().last_index;
