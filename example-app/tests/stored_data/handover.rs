@@ -1,4 +1,4 @@
-//! The handover in APPLIED. The recorded node has stopped before it applied several commands that panic.
+//! The handover in APPLIED. The node of 0.1.5 has stopped before it applied several commands that panic.
 
 use std::time::Duration;
 
@@ -37,4 +37,20 @@ async fn only_the_stored_handover_lets_the_next_run_skip_the_commands() {
         assert_eq!(raft.write(1).await.ok(), has_handover.then_some(8));
         raft.node().shutdown().await;
     }
+}
+
+#[actix_web::test]
+async fn the_handover_keeps_the_previous_snapshot_and_the_idle_time() {
+    let root = unpack(&fixture("eighth-handover"));
+    let data = root.path().join("data");
+    // No command follows the snapshot of the stop.
+    let arguments = ["replay", data.to_str().unwrap()];
+    let summary = Service::builder(Sum::default()).run_offline(&arguments, &mut Vec::new()).unwrap();
+    assert!(summary.contains("applied 1 commands"), "{summary}");
+
+    let raft = Service::builder(Sum::default()).settings(orders::settings(&data)).start().await.unwrap();
+    assert_eq!(raft.write(1).await.unwrap(), 8);
+    let time = raft.node().status().await.last_log_time;
+    assert!(time.0 >= 20_000, "{time:?}");
+    raft.node().shutdown().await;
 }

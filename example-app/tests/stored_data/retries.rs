@@ -1,6 +1,7 @@
 //! The formats of release 0.1.4: idempotency keys, skipped commands, named outboxes, exports, and the
 //! capacities and page checksums of the store. Release 0.1.5 has other commands for keys, and counts the rows
 //! in an export. Release 0.1.6 adds packed keys, a first snapshot, the log archive, and plain floats.
+//! Release 0.2.0 adds receipts, the origin, and the shapes of keys.
 //!
 //! `record/shop.rs` writes two rounds of requests. Snapshots, backups and exports have only the first one.
 
@@ -10,8 +11,11 @@ use std::{
 };
 
 use raft_actor::{ClusterId, shards::shard_of};
-use raft_service::{FeedEvent, Settings};
-use serde_json::json;
+use raft_service::{
+    FeedEvent, Position, Settings,
+    store::{self, AnyTable, Key, Store, StoreResult, Table, Transaction},
+};
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use tracing::instrument::WithSubscriber;
 
@@ -183,6 +187,66 @@ async fn each_form_opens_its_first_snapshot_its_archive_and_its_plain_floats() {
         assert!(export.contains(r#""format":3"#) && export.contains(":2.0,"), "{export}");
         check(name, form, &[&[Source::DataDirectory, Source::Backup, Source::Export], sources].concat())
             .await;
+    }
+}
+
+#[actix_web::test]
+async fn each_form_keeps_its_origin_and_reproduces_its_recorded_results() {
+    for (name, form, sources) in [
+        ("eighth-plain", Form::Plain, &[][..]),
+        ("eighth-tables", Form::Tables, &[Source::Archive]),
+        ("eighth-shards", Form::Shards, &[]),
+    ] {
+        let files = fixture(name);
+        let export = str::from_utf8(&files["/export.jsonl"]).unwrap();
+        let keys: Vec<String> = serde_json::from_slice(&files["/waiting-mails-1.json"]).unwrap();
+        let origin = format!(r#""origin":"{}""#, keys[0].rsplit_once('-').unwrap().1);
+        assert!(export.contains(r#""format":4"#) && export.contains(&origin), "{export}");
+        check(name, form, &[&[Source::DataDirectory, Source::Backup, Source::Export], sources].concat())
+            .await;
+    }
+}
+
+#[test]
+fn the_stored_receipts_reveal_another_output() {
+    for (name, form, source) in [
+        ("eighth-plain", Form::Plain, "data"),
+        ("eighth-plain", Form::Plain, "backups"),
+        ("eighth-shards", Form::Shards, "data"),
+    ] {
+        let (_, root) = prepare(fixture(name), form, Source::FirstSnapshot);
+        let result = form.try_offline(&["replay", root.path().join(source).to_str().unwrap()]);
+        let error = result.unwrap_err().to_string();
+        assert!(error.contains("Reserve") && error.contains("gets another result"), "{error}");
+    }
+}
+
+/// A build whose items have the key `K`, and whose commands change no row.
+struct OtherTables<K>(K);
+
+impl<K: Key + 'static> Store for OtherTables<K> {
+    type Command = Value;
+    type Output = Value;
+    const TABLES: &[&dyn AnyTable] = &[&Table::<K, String>::new("items")];
+
+    fn apply(_: &mut Transaction, _: Position, _: Value) -> StoreResult<Value> {
+        Ok(Value::Null)
+    }
+}
+
+#[actix_web::test]
+async fn the_store_refuses_other_rows_and_another_key() {
+    let (settings, root) = prepare(fixture("eighth-tables"), Form::Tables, Source::DataDirectory);
+    let [data, backup] = ["data", "backup"].map(|name| root.path().join(name).display().to_string());
+    let replayed = store::builder::<OtherTables<u64>>().run_offline(&["replay", &data], &mut Vec::new());
+    let error = replayed.unwrap_err().to_string();
+    assert!(error.contains("gets another result"), "{error}");
+
+    let signed = || store::builder::<OtherTables<i64>>();
+    let in_backup = signed().run_offline(&["replay", &backup], &mut Vec::new()).unwrap_err().to_string();
+    let in_database = signed().settings(settings).start().await.err().unwrap().to_string();
+    for error in [in_backup, in_database] {
+        assert!(error.contains("`items` has rows with the key `(u64)`"), "{error}");
     }
 }
 

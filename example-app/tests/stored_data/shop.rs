@@ -201,13 +201,16 @@ pub(crate) enum Form {
 
 impl Form {
     pub(crate) fn run_offline(self, arguments: &[&str]) {
+        self.try_offline(arguments).unwrap();
+    }
+
+    pub(crate) fn try_offline(self, arguments: &[&str]) -> Result<String, StateMachineError> {
         let out = &mut Vec::new();
-        let result = match self {
+        match self {
             Form::Plain => Service::builder(Plain::default()).run_offline(arguments, out),
             Form::Tables => store::builder::<Tables>().run_offline(arguments, out),
             Form::Shards => ShardedService::<Plain>::builder().run_offline(arguments, out),
-        };
-        result.unwrap();
+        }
     }
 }
 

@@ -1,6 +1,6 @@
-//! Records `sixth-handover.txt`. See `../README.md`.
+//! Records `eighth-handover.txt`. See `../README.md`.
 
-use std::{thread, time::Duration};
+use std::time::Duration;
 
 use raft_service::{Position, Service, StateMachine};
 use serde::{Deserialize, Serialize};
@@ -13,23 +13,19 @@ impl StateMachine for Sum {
     type Output = u64;
 
     fn apply(&mut self, _: Position, amount: u64) -> u64 {
-        // The node must stop before it has skipped all bad commands.
-        thread::sleep(Duration::from_millis(500));
-        assert!(amount < 100, "a deliberate panic");
         self.0 += amount;
         self.0
     }
 }
 
-/// Run it with `--node-id 1 --address 127.0.0.1:26801 --members 1=127.0.0.1:26801 --data data`.
+/// Run it with `--node-id 1 --address 127.0.0.1:26801 --members 1=127.0.0.1:26801 --data data --join=false`.
 #[actix_web::main]
 async fn main() {
     let raft = Service::builder(Sum::default()).start().await.unwrap();
-    raft.write(7).await.unwrap();
-    for amount in 100..110 {
-        let raft = raft.clone();
-        actix_web::rt::spawn(async move { raft.write(amount).await });
-    }
-    actix_web::rt::time::sleep(Duration::from_millis(200)).await;
+    raft.write(3).await.unwrap();
+    raft.node().snapshot().await.unwrap();
+    raft.write(4).await.unwrap();
+    // Only the handover contains this idle time.
+    actix_web::rt::time::sleep(Duration::from_secs(30)).await;
     raft.node().shutdown().await;
 }

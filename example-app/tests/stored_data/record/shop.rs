@@ -19,21 +19,6 @@ use tokio::time::sleep;
 /// Long enough for a snapshot, a backup, or a file of the log archive.
 const SETTLE: Duration = Duration::from_secs(10);
 
-/// The settings of `Defaults::V2` in 0.1.6. It also implies `export --plain-floats`.
-const V2: [(&str, &str); 11] = [
-    ("join", "auto"),
-    ("self_repair", "true"),
-    ("voters_return", "true"),
-    ("client_routes", "false"),
-    ("initial_snapshot", "true"),
-    ("log_archive", "true"),
-    ("uniform_json", "true"),
-    ("upload_bytes_max", "64MiB"),
-    ("feed_history", "true"),
-    ("fair_key_limits", "true"),
-    ("packed_keys", "true"),
-];
-
 /// The items that the receiver of each outbox accepts.
 static ACCEPTED: Mutex<BTreeSet<(usize, String)>> = Mutex::new(BTreeSet::new());
 
@@ -48,7 +33,6 @@ async fn write(shop: &Shop, action: Value) {
 
 async fn record_round(shop: &Shop, session: &str, round: usize) {
     assert_eq!(shop.buy_in_session(session, round, &format!("poison-session-{round}")).await, Err(400));
-    assert_eq!(shop.reserve(round).await, Ok(json!([0, "later"])));
     for (path, item, stored) in purchases(round) {
         let result = shop.buy(path, &item, ACCOUNT, &item).await;
         match stored {
@@ -87,12 +71,9 @@ async fn main() {
         Some("shards") => Form::Shards,
         _ => panic!("pass plain, tables or shards"),
     };
-    let has_v2 = env::args().nth(2).is_some_and(|it| it == "v2");
-    let mut more = if has_v2 { V2.to_vec() } else { Vec::new() };
-    if has_v2 && form != Form::Shards {
-        more.extend([("backup_to", "backups"), ("archive_interval", "1s")]);
-    }
-    let mut settings = orders::settings_with("data".as_ref(), &more);
+    let archive = [("backup_to", "backups"), ("archive_interval", "1s")];
+    let more: &[_] = if form == Form::Shards { &[] } else { &archive };
+    let mut settings = orders::settings_with("data".as_ref(), more);
     settings.raft.idempotency_user_keys_max = Some(6);
     let shop = Shop::start(form, settings, receive).await;
     write(&shop, json!({"ResizeMails": STORED_CAPACITIES[1]})).await;
@@ -110,6 +91,8 @@ async fn main() {
     let session = session["session"].to_string().replace('"', "");
     fs::write("session.json", &session).unwrap();
 
+    // The tests get another output for this command, so the snapshot must contain it.
+    assert_eq!(shop.reserve(1).await, Ok(json!([0, "later"])));
     record_round(&shop, &session, 1).await;
     if form == Form::Shards {
         move_shard(&shop, shard).await;
@@ -120,9 +103,7 @@ async fn main() {
         shop.post("/raft/v1/snapshot", &[], json!({})).await.unwrap();
     }
     fs::write("backup", shop.send(TestRequest::get().uri("/raft/v1/backup")).await.1).unwrap();
-    let mut export = vec!["export", "backup", "--out", "export.jsonl"];
-    export.extend(has_v2.then_some("--plain-floats"));
-    form.run_offline(&export);
+    form.run_offline(&["export", "backup", "--out", "export.jsonl"]);
     record_round(&shop, &session, 2).await;
     // The user has too many keys. With shards, the node claims this one and then releases it.
     assert_eq!(shop.buy("/buy", "refused", ACCOUNT, "cup").await, Err(429));
