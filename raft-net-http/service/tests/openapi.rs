@@ -9,27 +9,27 @@ use serde_json::{Value, json};
 
 use crate::support::{Framework, Single, add, connect, exchange, settings};
 
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(PartialEq, Serialize, Deserialize, JsonSchema)]
 struct Order {
     count: u32,
     #[serde(default)]
     note: String,
 }
 
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "op")]
 enum Tagged {
     Order(Order),
     Nested(Plain),
 }
 
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(PartialEq, Serialize, Deserialize, JsonSchema)]
 enum Plain {
     Order(Order),
     Sizes(BTreeMap<u8, Value>),
 }
 
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(PartialEq, Serialize, Deserialize, JsonSchema)]
 enum Unit {
     /// A comment makes it a constant.
     First,
@@ -149,7 +149,7 @@ async fn own_metrics_follow_those_of_the_node_unless_they_hang_or_panic() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_whole_float_becomes_an_integer_only_where_the_type_needs_one() {
-    #[derive(Serialize, Deserialize, JsonSchema)]
+    #[derive(PartialEq, Serialize, Deserialize, JsonSchema)]
     #[serde(tag = "op")]
     enum Buffered {
         Row { count: i32, free: Value },

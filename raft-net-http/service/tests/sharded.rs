@@ -304,7 +304,7 @@ async fn an_old_node_never_drops_a_field_that_was_added_to_a_command() {
 }
 
 /// Each replica stores another number.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Unstable(u64);
 
 impl Item for Unstable {

@@ -352,7 +352,7 @@ async fn only_a_named_build_writes_a_backup_with_a_changed_result() {
         assert_refused(undo(flags), &[&format!("index {changed}, "), "another result than build"]);
     }
     assert_refused(undo(&["--accept-build", "previous"]), &["names another build"]);
-    undo(&["--accept-build", &raft_service::raft_actor::internal::build_id()]).unwrap();
+    undo(&["--accept-build", &raft_actor::internal::build_id()]).unwrap();
     assert_refused(replay(&["--against", &old]), &["1 of 5 commands"]);
     assert_eq!(results(&replay(&["--new-version"]).unwrap()), json!([null, null, true, "22", "a"]));
 }

@@ -116,7 +116,7 @@ impl Schema for Price {
 }
 
 /// The usual serde migration: it reads both forms, and writes the new one.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct Naive {
     cents: u64,
     currency: String,

@@ -260,12 +260,12 @@ struct Echo<O, const BUILD: u8>(std::marker::PhantomData<O>);
 
 type Sets = (Vec<u8>, std::collections::HashSet<u8>, f64);
 
-#[derive(Default, serde::Serialize, serde::Deserialize)]
+#[derive(Default, PartialEq, serde::Serialize, serde::Deserialize)]
 struct Before {
     items: Sets,
 }
 
-#[derive(Default, serde::Serialize, serde::Deserialize)]
+#[derive(Default, PartialEq, serde::Serialize, serde::Deserialize)]
 struct After {
     items: Sets,
     title: Option<String>,
