@@ -480,7 +480,7 @@ impl<S: BatchStateMachine> Node<S> {
     ///   its full disk keeps it from catching up.
     /// * [`SnapshotError::Busy`]: no entry has been applied yet, or the state machine did not respond within
     ///   [`Config::request_timeout`].
-    /// * [`SnapshotError::Failed`]: `snapshot` has failed, or the state machine lacks `restore`.
+    /// * [`SnapshotError::Failed`]: `snapshot` has failed.
     /// * [`SnapshotError::Stopped`]: this node has stopped.
     pub async fn backup(&self, consistency: Consistency) -> Result<Backup, SnapshotError> {
         if self.0.machine_type.is_witness {

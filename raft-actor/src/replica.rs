@@ -36,7 +36,7 @@ use crate::{
 /// The smallest part of [`ALL_ANSWER_BYTES_MAX`] that a shard gets.
 const SHARE_BYTES_MIN: u64 = 1 << 20;
 
-/// Wraps a state machine, and applies each write in a session exactly once. See [`sessions`](crate::sessions).
+/// Wraps a state machine, and applies each write in a [session](crate::sessions) exactly once.
 ///
 /// Pass it to [`Node::builder`](crate::node::Node::builder), and write through a
 /// [`Client`](crate::client::Client), which numbers and repeats the writes. `Sessions` changes how commands

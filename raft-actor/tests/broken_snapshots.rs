@@ -297,7 +297,9 @@ fn a_snapshot_without_restore_never_replaces_the_log() {
             assert!(
                 node.status().await.snapshot_error.unwrap().contains("implement `StateMachine::restore`")
             );
-            assert!(matches!(node.backup(Consistency::Local).await, Err(SnapshotError::Failed { .. })));
+            let backup = node.backup(Consistency::Local).await.unwrap();
+            let error = backup.write_to(ClusterId(1), &mut io::sink()).unwrap_err();
+            assert!(matches!(SnapshotError::of_view(&error), Some(SnapshotError::Failed { .. })));
             restart(&mut cluster, &runtime).await;
         });
     }

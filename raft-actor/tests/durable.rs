@@ -157,7 +157,11 @@ fn a_node_does_not_start_with_the_database_of_another_cluster() {
             disk.add(50, &runtime).await;
         }
         let [first, second] = disks;
-        assert_eq!(first.log.state().last(), second.log.state().last());
+        // A receipt can cover one result or several, so the longer log must belong to the node.
+        let mut disks = [first, second];
+        disks.sort_by_key(|disk| disk.log.state().last());
+        let [second, first] = disks;
+        assert_eq!(first.log.state().last().term, second.log.state().last().term);
         assert!(first.log.state().memberships.is_empty(), "the member lists are purged");
         let error = Disk { database: second.database, ..first }.error(&runtime).await;
         assert!(error.contains("the database belongs to another node"), "{error}");

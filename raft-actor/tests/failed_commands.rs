@@ -137,18 +137,19 @@ fn a_client_gets_a_final_refusal_even_after_an_attempt_with_an_unknown_outcome()
 }
 
 #[test]
-fn a_command_that_fails_only_on_followers_stands_and_leaves_the_format_unchanged() {
+fn a_command_that_fails_only_on_followers_stands_without_a_decision() {
     for (seed, fragile) in [&[1][..], &[1, 2]].into_iter().enumerate() {
         simulate(seed as u64, async |simulator| {
             let site = Site::running(&simulator, FIXED).await;
             let roles = site.roles().await;
+            let before = site.status(roles[0]).await.membership;
             fragile.iter().for_each(|role| site.set_build(roles[*role], FRAGILE));
             let result = site.write(roles[0], Command::Poison(1)).await;
             assert_eq!(result, Ok(1000));
             site.expect_sum(1000).await;
             let status = site.status(roles[fragile[0]]).await;
             assert!(status.recent_apply_failure.unwrap().contains("has sent a snapshot"));
-            assert!(!serde_json::to_string(&status.membership).unwrap().contains("extensions"));
+            assert_eq!(status.membership, before);
         });
     }
 }

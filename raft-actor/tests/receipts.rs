@@ -233,6 +233,26 @@ fn after_all_nodes_have_halted_one_voter_accepts_its_results_for_all() {
 }
 
 #[test]
+fn a_recorded_command_on_which_the_next_build_panics_cannot_be_skipped() {
+    in_forms(&[Form::Memory, Form::Shards], async |mut site| {
+        let [leader, ..] = site.begin::<OLD>().await;
+        site.write(leader, Command::Poison).await.unwrap();
+        site.wait(1000).await;
+        (1..=3).for_each(|node| site.crash(node));
+        for node in 1..=3 {
+            site.start::<FRAGILE>(node).await;
+        }
+        site.wait(8000).await;
+        let leader = site.replica(site.leader().await);
+        let index = leader.status().await.applied_index.next();
+        let refusal = leader.skip_command(index).await.unwrap_err().to_string();
+        assert!(refusal.contains("recorded its result"), "{refusal}");
+        site.restart::<OLD>(1).await;
+        site.expect_balance(100).await;
+    });
+}
+
+#[test]
 fn a_rebuild_after_a_panic_raises_no_alarm() {
     in_forms(&FORMS, async |mut site| {
         let [leader, follower, _] = site.begin::<FRAGILE>().await;
@@ -304,6 +324,12 @@ fn a_cluster_from_an_earlier_release_writes_no_receipt_while_a_member_is_silent(
         site.wait(3000).await;
         assert_eq!(site.deposit(1).await, 200);
         site.wait(1000).await;
+        // A stop does not keep the results of a replay that nothing has checked.
+        site.restart::<CHANGED>(1).await;
+        assert_eq!(site.local_balance(1).await, Some(180));
+        site.stop(1).await;
+        site.start::<OLD>(1).await;
+        site.expect_balance(200).await;
         site.start::<FRAGILE>(3).await;
         site.expect_balance(200).await;
         site.deposit(1).await;

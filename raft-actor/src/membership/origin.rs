@@ -1,7 +1,7 @@
 //! The origin: a random number that distinguishes the outbox keys of a cluster from those of all others.
 //!
-//! The first leader draws it, and a restore keeps it, unlike the genesis. A cluster without one never gets one,
-//! because its delivered events would get new keys. The tag is odd, so that no release delivers without it.
+//! The first leader draws it, and a restore keeps it, unlike the genesis. A cluster without one never gets
+//! one, because its delivered events would get new keys. The tag is odd, so no release delivers without it.
 
 use serde::{Deserialize, Serialize};
 

@@ -26,8 +26,8 @@ pub struct SessionLimits {
     /// leader. Default: 7 days.
     pub idle_max: Duration,
     /// Maximum number of sessions in the whole cluster. If this limit is reached, opening a session ends
-    /// another one, or fails if all sessions are in use. Nodes [allow an eighth more](crate::sessions) for a while.
-    /// Default: 10,000. 0 counts as 1.
+    /// another one, or fails if all sessions are in use. Nodes [allow an eighth more](crate::sessions) for
+    /// a while. Default: 10,000. 0 counts as 1.
     pub sessions_max: u64,
     /// Maximum number of outputs that the session keeps. If the client still waits for all of them, the
     /// session accepts only the oldest write in flight. Default: 1,024. 0 counts as 1.

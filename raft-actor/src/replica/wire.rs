@@ -1,5 +1,5 @@
-//! The bytes of commands in the log, and of their outcomes between nodes. Releases have written and read them,
-//! so they never change. Only this file knows their spellings.
+//! The bytes of commands in the log, and of their outcomes between nodes. Releases have written and read
+//! them, so they never change. Only this file knows their spellings.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! What a node needs from a database that survives failed commands, damage and a full disk. This is public only
-//! for our store.
+//! What a node needs from a database that survives failed commands, damage and a full disk. This is public
+//! only for our store.
 
 #![allow(missing_docs, reason = "the module is no part of the stable API")]
 

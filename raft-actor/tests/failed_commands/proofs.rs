@@ -105,7 +105,8 @@ fn a_panic_in_a_replay_asks_for_the_previous_build() {
     simulate(1, async |simulator| {
         let mut site = Site::running(&simulator, FIXED).await;
         applied_by_the_leader(&site).await;
-        site.stop(&[1, 2, 3]).await;
+        site.wait(3000).await;
+        (1..=3).for_each(|node| site.crash(node));
         site.start_all(FRAGILE).await;
         let advice = expect_halt(&site).await;
         assert!(advice.contains("start the previous build") && !advice.contains("raftctl skip"), "{advice}");
@@ -133,7 +134,8 @@ fn an_operator_cannot_skip_a_command_that_a_running_member_has_applied() {
         let mut site = site_with(&simulator, |site| site.cluster.priorities = vec![(NodeId(3), 0)]).await;
         (1..=3).for_each(|node| site.set_build(node, FIXED));
         applied_by_the_leader(&site).await;
-        site.stop(&[1, 2]).await;
+        site.wait(3000).await;
+        (1..=2).for_each(|node| site.crash(node));
         site.start(1, FRAGILE).await;
         let (advice, index) = (expect_halt(&site).await, site.status(1).await.applied_index.next());
         let refused = site.node(1).skip_command(index).await.unwrap_err().to_string();

@@ -109,6 +109,10 @@ impl StateMachine for OldBank {
         Ok(())
     }
 
+    fn check_snapshot(reader: &mut dyn Read) -> Result<(), StateMachineError> {
+        OldBank::default().restore(reader)
+    }
+
     fn digest(&self) -> Option<Digest> {
         Some(Digest::of(self))
     }
@@ -269,6 +273,10 @@ impl StateMachine for Bank {
         Some(Box::new(move |writer| {
             postcard::to_io(&(BINARY, copy), writer).map(drop).map_err(io::Error::other)
         }))
+    }
+
+    fn check_snapshot(reader: &mut dyn Read) -> Result<(), StateMachineError> {
+        Bank::default().restore(reader)
     }
 
     fn restore(&mut self, reader: &mut dyn Read) -> Result<(), StateMachineError> {

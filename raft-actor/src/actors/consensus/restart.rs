@@ -74,8 +74,8 @@ impl Consensus {
                  command; use another node, or run `raftctl health`"
             ),
             Obstacle::NoReceipt => format!(
-                "another build had applied entry {last} before it stopped, and only a leader can confirm that \
-                 this build gets the same results; {NEXT_STEP}"
+                "another build had applied entry {last} before it stopped, and only a leader can confirm \
+                 that this build gets the same results; {NEXT_STEP}"
             ),
             Obstacle::OlderBuild => format!(
                 "it had applied entry {last} before it stopped, but this build is too old for that entry; \

@@ -128,7 +128,7 @@ impl Delivery {
         self.outboxes.feeds(state, self.outbox)
     }
 
-    /// Call this only after `node` has shown an event. Before that, another first leader can replace the origin.
+    /// Call this only after `node` has shown an event. Until then, another leader can replace the origin.
     pub(super) async fn origin(&self, node: &Node<Untyped>) -> Result<Option<u64>, String> {
         if let Some(origin) = self.origin.get() {
             return Ok(*origin);

@@ -29,8 +29,8 @@ pub(super) struct Receipts {
     is_accepted: bool,
     /// Replaces the record in the membership of a data group.
     pub(super) is_cluster_upgraded: bool,
-    /// The announcement of each term that another build has led.
-    checked_after: BTreeMap<Term, LogIndex>,
+    /// For each term that another build has led: its announcement, and the last result found so far.
+    checked: BTreeMap<Term, (LogIndex, LogIndex)>,
     /// No entry through this one gets a receipt that the applier lacks.
     covered: LogIndex,
     /// The entry that waits for its receipt.
@@ -68,6 +68,10 @@ impl Protocol {
 
 // The record that all members can read receipts.
 impl Protocol {
+    pub(super) fn is_upgraded(&self) -> bool {
+        self.receipts.is_cluster_upgraded || self.membership().is_upgraded()
+    }
+
     /// A data group can move to any node, so it follows the record of the shard map.
     pub(super) fn lacks_upgrade_record(&self) -> bool {
         self.receipts.is_in_node && !self.is_data_group() && !self.membership().is_upgraded()
@@ -100,9 +104,8 @@ impl Protocol {
         if self.recording().is_some() {
             return self.record_results();
         }
-        let is_upgraded: bool = self.receipts.is_cluster_upgraded || self.membership().is_upgraded();
         if self.receipts.own.is_some()
-            && is_upgraded
+            && self.is_upgraded()
             && let Some(leadership) = self.leadership_mut()
         {
             leadership.recording = Some(Recording::default());
@@ -183,8 +186,8 @@ impl Protocol {
     fn follow_announcement(&mut self, Announcement { id, recorder }: Announcement) {
         if !self.receipts.is_accepted && self.receipts.own.is_some_and(|own| own.checks(recorder)) {
             let oldest: Term = self.log_id_at(self.applied_index).term;
-            self.receipts.checked_after.retain(|term, _| *term >= oldest);
-            self.receipts.checked_after.entry(id.term).or_insert(id.index);
+            self.receipts.checked.retain(|term, _| *term >= oldest);
+            self.receipts.checked.entry(id.term).or_insert((id.index, id.index));
         }
     }
 
@@ -193,10 +196,10 @@ impl Protocol {
     pub(super) fn count_before_held(&mut self, entries: &[Entry]) -> usize {
         let Some(own) = self.receipts.own else { return entries.len() };
         for (position, entry) in entries.iter().enumerate() {
-            let Receipts { checked_after, covered, .. } = &self.receipts;
+            let Receipts { checked, covered, .. } = &self.receipts;
             if let Some(recorder) = Recorder::of(entry) {
                 self.follow_announcement(Announcement { id: entry.id, recorder });
-            } else if checked_after.get(&entry.id.term).is_some_and(|it| entry.id.index > *it.max(covered))
+            } else if checked.get(&entry.id.term).is_some_and(|(it, _)| entry.id.index > *it.max(covered))
                 && own.has_result(entry)
             {
                 self.receipts.held = Some(entry.id);
@@ -249,9 +252,16 @@ impl Protocol {
         }
         if let Some(&(last, _)) = results.last() {
             self.receipts.covered = self.receipts.covered.max(last);
+            self.receipts.checked.entry(term).and_modify(|(_, through)| *through = last.max(*through));
             self.effects.push(Effect::ExpectResults { results });
         }
         true
+    }
+
+    /// Returns whether another build has applied an entry that this one has reached.
+    pub(super) fn is_recorded(&self, entry: LogId) -> bool {
+        let checked: Option<&(LogIndex, LogIndex)> = self.receipts.checked.get(&entry.term);
+        checked.is_some_and(|(after, through)| *after < entry.index && entry.index <= *through)
     }
 
     /// Returns whether only a leader can end the wait for a receipt.

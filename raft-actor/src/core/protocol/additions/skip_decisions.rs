@@ -117,9 +117,10 @@ impl Protocol {
         if failure.entry.index != index {
             return Err(format!("the group waits at index {}, and not at {index}", failure.entry.index));
         }
-        if self.mismatch().is_some() {
+        if self.is_recorded(failure.entry) {
             return Err(format!(
-                "another build has applied the entry at index {index}, and recorded its result"
+                "another build has applied the entry at index {index}, and recorded its result; start that \
+                 build, which loses nothing"
             ));
         }
         if failure.command.is_none() {
