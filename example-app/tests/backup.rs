@@ -140,9 +140,11 @@ fn the_stale_backup_of_a_restarted_survivor_has_its_writes_or_counts_the_missing
     cluster.kill(3 - survivor);
     let file = cluster.path("rest.backup").display().to_string();
     let restart_and_save = |cluster: &mut Cluster, record: Option<&[u8]>| {
-        cluster.signal(survivor, "TERM");
         if let Some(record) = record {
+            cluster.kill(survivor);
             fs::write(cluster.data(survivor).join("raft/APPLIED"), record).expect("the record exists");
+        } else {
+            cluster.signal(survivor, "TERM");
         }
         cluster.start(survivor);
         wait_until(TIMEOUT, "the start", || cluster.status(survivor).is_some());

@@ -72,7 +72,7 @@ pub struct Config {
     /// `Service`, and false in any other node. Default: None.
     pub skip_panics: Option<bool>,
     /// The id of a build that may change acknowledged results: it applies the log without checking what other
-    /// builds have recorded. Every other build ignores this. Default: `None`.
+    /// builds have recorded. Every other build ignores this. Default: None.
     pub accept_build: Option<String>,
     /// Timeout of a write or a read. At least `election_timeout_max`. A leader transfers leadership if its
     /// state machine makes no progress for this time. With `skip_panics`, a read on a follower gets this

@@ -259,7 +259,7 @@ impl Protocol {
     }
 
     /// Returns whether another build has applied an entry that this one has reached.
-    pub(super) fn is_recorded(&self, entry: LogId) -> bool {
+    pub(super) fn has_receipt(&self, entry: LogId) -> bool {
         let checked: Option<&(LogIndex, LogIndex)> = self.receipts.checked.get(&entry.term);
         checked.is_some_and(|(after, through)| *after < entry.index && entry.index <= *through)
     }

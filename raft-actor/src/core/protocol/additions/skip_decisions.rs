@@ -117,7 +117,7 @@ impl Protocol {
         if failure.entry.index != index {
             return Err(format!("the group waits at index {}, and not at {index}", failure.entry.index));
         }
-        if self.is_recorded(failure.entry) {
+        if self.has_receipt(failure.entry) {
             return Err(format!(
                 "another build has applied the entry at index {index}, and recorded its result; start that \
                  build, which loses nothing"
