@@ -111,7 +111,7 @@ async fn an_order_reaches_a_reader_a_browser_and_the_warehouse() {
     browser.write_all(b"GET /events?after=0 HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
     let mut lines = BufReader::new(browser).lines().map(Result::unwrap);
     // The history follows the number of the event.
-    let id = key.replace("shipments-", "id: ") + "-";
+    let id = format!("id: {}-", key.split('-').nth(1).unwrap());
     lines.find(|line| line.starts_with(&id)).unwrap();
     assert_eq!(lines.next().unwrap(), r#"data: "tea""#);
 }

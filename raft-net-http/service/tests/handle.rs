@@ -26,6 +26,7 @@ async fn the_state_survives_a_restart_in_a_snapshot_and_in_the_log() {
     assert_eq!((error.kind(), error.done()), (ErrorKind::Unavailable, Done::No));
     assert_eq!(raft.read(|_| ()).await.unwrap_err().done(), Done::Maybe);
 
+    crate::support::undo_last_snapshots(directory.path());
     let raft = start().await;
     assert_eq!(raft.read(|counters| counters.0["a"]).await.unwrap(), 42);
     assert_eq!(raft.node().status().await.snapshot, Some(snapshot));

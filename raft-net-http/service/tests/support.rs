@@ -233,3 +233,14 @@ pub(crate) fn receive(mut stream: impl Read) -> Response {
     let (head, body) = text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("{ended:?}: {text:?}"));
     Response { status: head[9..12].parse().unwrap(), head: head.to_owned(), body: body.to_owned() }
 }
+
+/// Deletes the snapshots of a clean stop, so that the next start replays the log.
+pub(crate) fn undo_last_snapshots(folder: &Path) {
+    let mut paths = Vec::from_iter(std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()));
+    paths.iter().filter(|path| path.is_dir()).for_each(|path| undo_last_snapshots(path));
+    paths.retain(|path| path.extension().is_some_and(|it| it == "snap"));
+    paths.sort();
+    if let [_, last] = &paths[..] {
+        std::fs::remove_file(last).unwrap();
+    }
+}

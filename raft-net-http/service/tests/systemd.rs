@@ -126,6 +126,7 @@ impl Unit {
         manager.set_nonblocking(true).unwrap();
         let unit = Unit { form, address, directory, manager };
         unit.write_and_stop();
+        crate::support::undo_last_snapshots(unit.directory.path());
         let messages = unit.messages();
         (unit, messages)
     }

@@ -65,10 +65,12 @@ fn named(directory: &str, extension: &str) -> Vec<PathBuf> {
     fs::create_dir_all(directory).unwrap();
     let mut paths = Vec::from_iter(files(Path::new(directory)).into_iter().map(|it| it.0));
     paths.retain(|path| path.extension().is_some_and(|it| it == extension));
-    let index =
-        |path: &PathBuf| path.to_str()?.rsplit("-index").next()?.split('-').next()?.parse::<u64>().ok();
-    paths.sort_by_key(index);
+    paths.sort_by_key(|path| last_index(path));
     paths
+}
+
+fn last_index(path: &Path) -> Option<u64> {
+    path.to_str()?.rsplit("-index").next()?.split('-').next()?.parse().ok()
 }
 
 fn results(lines: &str) -> Value {
@@ -91,7 +93,9 @@ async fn record<S: 'static, M: Auction>(
         node.file([bid("vase", "b", 200)]).await,
     ];
     node.stop().await;
-    ends
+    // A file also contains the receipt of its last command.
+    let files = named(&folder.path("backups"), "log");
+    ends.map(|end| files.iter().filter_map(|it| last_index(it)).find(|it| *it >= end).unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -299,7 +303,9 @@ async fn a_replay_avoids_a_backup_with_a_command_that_an_operator_has_skipped() 
     node.raft.write(split).await.unwrap();
     let later = folder.save(&node.raft, "later").await;
     node.stop().await;
-    let node = Running::start(&folder, house::<Buggy>(), "data", &[]).await;
+    crate::support::undo_last_snapshots(Path::new(&folder.path("data")));
+    let accepted = [("accept_build", &*raft_actor::internal::build_id())];
+    let node = Running::start(&folder, house::<Buggy>(), "data", &accepted).await;
     node.await_health(|it| it["problems"].to_string().contains("divide by zero"));
     let failed = node.raft.node().status().await.applied_index.next();
     let skip = || tokio::runtime::Handle::current().block_on(node.raft.node().skip_command(failed)).ok();
