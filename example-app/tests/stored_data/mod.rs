@@ -19,7 +19,11 @@ use std::{collections::BTreeMap, fs, path::Path};
 use crc_fast::CrcAlgorithm;
 use tempfile::TempDir;
 
-const CHECKSUMS: [(&str, u32); 35] = [
+const CHECKSUMS: [(&str, u32); 39] = [
+    ("eighth-handover", 0x234d_1935),
+    ("eighth-plain", 0xe466_7ec6),
+    ("eighth-shards", 0x212d_7fd1),
+    ("eighth-tables", 0xba6e_ab16),
     ("fifth-plain", 0xb2b9_147d),
     ("fifth-shards", 0x0f8b_f72f),
     ("fifth-size", 0x1b0e_e419),
