@@ -166,6 +166,9 @@ impl Parts {
         }
         raft = raft.resuming_join().with_version(state_machine.version()).with_database(is_durable);
         let is_accepted = config.accept_build.as_ref().is_some_and(|it| it.eq_ignore_ascii_case(&build_id()));
+        if is_accepted {
+            tracing::warn!("`accept_build` names this build, so it may change acknowledged results");
+        }
         raft = raft.with_receipts(state_machine.machine_type().recorder(), is_accepted);
         raft = raft.with_cluster_version(self.cluster_version).with_state_of(&contained.membership);
         if has_lost_state {

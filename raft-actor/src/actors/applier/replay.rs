@@ -247,7 +247,7 @@ fn describe_mismatch(recorder: Option<&Recorder>) -> String {
     let build: u32 = recorder.map_or(0, |it| it.executable());
     format!(
         "this build gets another result than build {build:08x}, which has applied it first; put the changed \
-         rule behind `at.version`, or let that build write a backup with --until and --out, and continue \
-         with --from; --against lists all differences"
+         rule behind `at.version`, or pass a backup from after the change with --from; that build can \
+         write one, with --until at the first entry that it refuses; --against lists all differences"
     )
 }

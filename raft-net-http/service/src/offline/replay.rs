@@ -181,7 +181,16 @@ impl Replay<'_> {
         let committed = if committed.0 == 0 { end } else { end.min(committed.max(start.index)) };
         let last = self.options.until.map_or(Ok(end), |until| last_before(until, start.index, committed))?;
         log.memberships.iter().for_each(|(_, membership)| replayer.follow(membership));
-        let commands = self.apply(&mut replayer, &mut stored, last, end).await?;
+        let commands = match self.apply(&mut replayer, &mut stored, last, end).await {
+            Ok(commands) => commands,
+            Err(error) if error.is::<io::Error>() => return Err(error),
+            // The database may show the cause, such as another type of key.
+            Err(error) => {
+                let started: Result<()> = self.check_start(replayer, &stored, None, start).await;
+                started.map_err(|cause| format!("{cause}; the replay also fails: {error}"))?;
+                return Err(error);
+            }
+        };
         self.commands += commands;
         let view = replayer.snapshot()?;
         if let (Some(output), Some(path)) = (self.output.take(), &self.options.out) {
