@@ -165,11 +165,7 @@ impl Parts {
             raft = raft.with_snapshots(snapshot);
         }
         raft = raft.resuming_join().with_version(state_machine.version()).with_database(is_durable);
-        let is_accepted = config.accept_build.as_ref().is_some_and(|it| it.eq_ignore_ascii_case(&build_id()));
-        if is_accepted {
-            tracing::warn!("`accept_build` names this build, so it may change acknowledged results");
-        }
-        raft = raft.with_receipts(state_machine.machine_type().recorder(), is_accepted);
+        raft = raft.with_receipts(state_machine.machine_type().recorder(), self.accepts_this_build());
         raft = raft.with_cluster_version(self.cluster_version).with_state_of(&contained.membership);
         if has_lost_state {
             raft = raft.with_lost_state();
@@ -204,6 +200,15 @@ impl Parts {
         let snapshots = self.snapshots.as_ref();
         self.missing.probe(|| drop((storage.erase(Erasure::Begin), snapshots.map(|it| it.erase()))));
         Ok(transport)
+    }
+
+    fn accepts_this_build(&self) -> bool {
+        let accepted: Option<&String> = self.config.accept_build.as_ref();
+        let is_accepted: bool = accepted.is_some_and(|it| it.eq_ignore_ascii_case(&build_id()));
+        if is_accepted {
+            tracing::warn!(target: LOG_TARGET, "`accept_build` lets this build change acknowledged results");
+        }
+        is_accepted
     }
 
     fn log_start(&self, raft: &Raft, has_lost_state: bool) {

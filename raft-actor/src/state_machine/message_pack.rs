@@ -103,7 +103,7 @@ pub(super) fn encode_command<T: PartialEq + Serialize + DeserializeOwned>(
 fn finish_command(
     mut encoded: Encoder<'_>,
     round_trip: RoundTrip,
-    strict_round_trip: &dyn Fn(&[u8]) -> Result<Vec<u8>, Error>,
+    strict_round_trip: StrictRoundTrip<'_>,
 ) -> Result<Vec<u8>, Error> {
     let length = encoded.bytes.len();
     append_defaults(&mut encoded, round_trip)?;
@@ -192,6 +192,8 @@ type Value<'a> = &'a dyn Fn(Encoder<'_>) -> Result<Encoder<'_>, Error>;
 
 /// Decodes a value, and encodes it again.
 type RoundTrip = fn(&[u8]) -> Result<Vec<u8>, Error>;
+
+type StrictRoundTrip<'a> = &'a dyn Fn(&[u8]) -> Result<Vec<u8>, Error>;
 
 fn round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<Vec<u8>, Error> {
     Ok(Encoder::on_scratch(DEPTH_MAX).encode(&read::<T>(bytes, DEPTH_MAX).map_err(Error::custom)?.0)?.bytes)

@@ -46,9 +46,7 @@ impl Protocol {
             Input::ReadWithin { id, bound } => self.read_within(id, bound),
             Input::Transfer { to } => self.start_transfer(to, false),
             Input::ChangeMembership { id, change } => self.change_membership(id, &change),
-            // thesis §6.4.1: a lease is safe only if no follower starts an election early.
-            Input::StartElection if self.config.lease_reads && self.has_live_leader() => {}
-            Input::StartElection => self.start_pre_vote(),
+            Input::StartElection => self.election_requested(),
             Input::Flushed { sequence } => self.flushed(sequence),
             Input::Applied { index } => self.applied(index),
             Input::Deadline { at } => self.applying.deadline = at,
@@ -110,6 +108,13 @@ impl Protocol {
             | Input::TakeOver { .. } => {}
         }
         self.report_role();
+    }
+
+    /// thesis §6.4.1: a lease is safe only if no follower starts an election early.
+    fn election_requested(&mut self) {
+        if !(self.config.lease_reads && self.has_live_leader()) {
+            self.start_pre_vote();
+        }
     }
 
     fn peer_disconnected(&mut self, peer: NodeId) {

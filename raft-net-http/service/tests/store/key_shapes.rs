@@ -56,7 +56,7 @@ async fn a_start_refuses_another_key_while_the_table_has_rows() {
     run::<(u64, u64)>(data, true).await.unwrap();
     assert_names(&run::<(u64, i64)>(data, true).await.unwrap_err(), "(u64, u64)", "(u64, i64)");
     let replay = ["replay", data.to_str().unwrap()];
-    let replayed = raft_service::store::builder::<Notes<(u64, i64)>>().run_with(&replay, &mut Vec::new());
+    let replayed = raft_service::store::builder::<Notes<(u64, i64)>>().run_offline(&replay, &mut Vec::new());
     assert_names(&replayed.unwrap_err().to_string(), "(u64, u64)", "(u64, i64)");
     assert_names(&run::<u8>(data, true).await.unwrap_err(), "(u64, u64)", "(u8)");
     run::<((Id, ()), u64)>(data, false).await.unwrap();
