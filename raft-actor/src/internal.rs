@@ -10,7 +10,7 @@ pub use crate::{
     client::keyed::KeyRefusal,
     error::{shortage::is_shortage, wording::*},
     node::{
-        archive::AppliedEntries,
+        archive::BackupNode,
         creation::{has_begun_with, has_history},
         feed::FeedHistory,
         survey::{ReplicaContents, StoredReplica},
@@ -39,6 +39,21 @@ pub mod actor {
 
 pub mod backup {
     pub use crate::backup::layout::*;
+}
+
+pub mod backups {
+    pub use crate::backups::LOG_TARGET;
+    pub use crate::backups::{
+        Backups,
+        archive::reader::{Archive, Check, Origin, Playback},
+        consent::Chosen,
+        destination::{Content, Destination, Files, Reading},
+        name::{ARCHIVE, Name, shown_seconds, shown_time},
+        overview::Overview,
+        refusal::{Refusal, Target, Way, quoted},
+        schedule::Schedule,
+        source::Source,
+    };
 }
 
 pub mod joining {

@@ -50,6 +50,7 @@ pub mod node;
 pub(crate) mod shutdown;
 
 // For applications.
+mod backups;
 pub mod client;
 pub mod groups;
 mod replica;

@@ -49,6 +49,9 @@ pub fn group_replayer<M: Sharded>() -> Result<Replayer, StateMachineError> {
     Replayer::new(erase(group_machine::<M>()))
 }
 
+/// Describes a backup for which [`contains_skipped`] holds.
+pub const SKIPPED_LATER: &str = "contains a command that an operator has skipped since";
+
 /// Returns whether a state contains a command that an operator has skipped later, according to `members`.
 pub fn contains_skipped(state: &SnapshotMeta, members: &Membership) -> bool {
     members.decision().is_some_and(|it| {

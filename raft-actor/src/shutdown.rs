@@ -9,9 +9,22 @@ use std::{
 use tokio::sync::Notify;
 
 use crate::{
+    core::Unarchived,
     runtime::{Runtime, timeout},
     status::Status,
+    types::Time,
 };
+
+/// The task that saves the log archive. A shutdown waits for it like for an actor.
+pub(crate) const ARCHIVE: &str = "log archive";
+
+/// What a clean stop leaves to the log archive.
+#[derive(Clone)]
+pub(crate) struct LastEntries {
+    pub(crate) entries: Unarchived,
+    /// When the archive must give up, so that the node stops in time.
+    pub(crate) until: Time,
+}
 
 /// Records how a node stops, and wakes the tasks that wait for it.
 pub(crate) struct ShutdownState {
@@ -20,6 +33,7 @@ pub(crate) struct ShutdownState {
     changed: Notify,
 }
 
+#[derive(Default)]
 struct State {
     /// The actors that a shutdown waits for: those that hold resources of the application.
     running: Vec<&'static str>,
@@ -27,12 +41,13 @@ struct State {
     /// Whether the node counts as stopped only because a shutdown no longer waits for the running actors.
     timed_out: bool,
     final_status: Option<Status>,
+    last_entries: Option<LastEntries>,
 }
 
 impl ShutdownState {
     /// Creates the state of a running node. A shutdown waits for the actors in `running`.
     pub(crate) fn new(running: impl Into<Vec<&'static str>>) -> ShutdownState {
-        let state = State { running: running.into(), failure: None, timed_out: false, final_status: None };
+        let state = State { running: running.into(), ..State::default() };
         ShutdownState { state: Mutex::new(state), changed: Notify::new() }
     }
 
@@ -52,6 +67,22 @@ impl ShutdownState {
     pub(crate) fn final_status(&self) -> Option<Status> {
         let state = self.lock();
         Some(Status { failure: state.failure.clone(), ..state.final_status.clone()? })
+    }
+
+    pub(crate) fn set_last_entries(&self, entries: LastEntries) {
+        self.change(|state| state.last_entries = Some(entries));
+    }
+
+    pub(crate) fn last_entries(&self) -> Option<LastEntries> {
+        self.lock().last_entries.clone()
+    }
+
+    pub(crate) fn runs(&self, actor: &str) -> bool {
+        self.lock().running.contains(&actor)
+    }
+
+    pub(crate) async fn ended(&self, actor: &str) {
+        self.wait_until(|state| !state.running.contains(&actor)).await;
     }
 
     /// Returns the error that stopped the node, if any.
@@ -129,6 +160,12 @@ pub(crate) struct ActorGuard {
 impl ActorGuard {
     pub(crate) fn new(actor: &'static str, node: &Arc<ShutdownState>) -> ActorGuard {
         ActorGuard { actor, node: node.clone() }
+    }
+
+    /// Lets a shutdown wait for a task that begins after the node.
+    pub(crate) fn added(actor: &'static str, node: &Arc<ShutdownState>) -> ActorGuard {
+        node.change(|state| state.running.push(actor));
+        ActorGuard::new(actor, node)
     }
 }
 

@@ -229,6 +229,11 @@ pub struct Status {
     #[doc(hidden)]
     #[serde(skip)]
     pub is_replaying: bool,
+    /// Whether a restored or recovered cluster can't commit yet, because it raises its counters. This is public
+    /// only for the admin routes.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub raises_counters: bool,
     /// Whether this leader waits at a command that a node has applied before. A skip would lose that write.
     #[serde(default)]
     pub(crate) was_failed_command_applied: bool,

@@ -113,6 +113,11 @@ const LAYERS: &[Layer] = &[
         reason: "the offline tools read and apply what a node has stored, and start no node",
     },
     Layer {
+        modules: &["backups"],
+        imports: &[DATA, TRAITS, EVENTS, BACKUP, &["node", "groups", "shards", "offline"]],
+        reason: "backups use a node through its handle, and a destination through its trait",
+    },
+    Layer {
         modules: &["node"],
         imports: &[DATA, TRAITS, CORE, TOOLS, EVENTS, BACKUP, &["actors"]],
         reason: "the node combines all parts, but does not need the code that uses it",
@@ -124,7 +129,7 @@ const LAYERS: &[Layer] = &[
             TRAITS,
             BACKUP,
             REPLICA,
-            &["node", "notation", "client", "groups", "shards", "offline"],
+            &["node", "notation", "client", "groups", "shards", "offline", "backups"],
         ],
         reason: "our other crates control a node only through its handles",
     },
@@ -144,6 +149,7 @@ const FORBIDDEN: &[(&[&str], &[&str], &str)] = &[
         &[
             "raft-actor/src/core/",
             "raft-actor/src/actors/",
+            "raft-actor/src/backups",
             "raft-actor/src/client",
             "raft-actor/src/groups",
             "raft-actor/src/node",

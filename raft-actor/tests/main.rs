@@ -2,6 +2,7 @@
 
 mod actix;
 mod adapters;
+mod archive;
 mod backup;
 mod bad_peers;
 mod broken_snapshots;

@@ -1,26 +1,17 @@
-//! Scheduled backups, and the log archive beside them.
-//!
-//! Each node runs the schedule on a thread of its own, which may block for as long as the destination wants.
-//! The files at the destination tell a node whether a backup is due.
+//! The destinations of scheduled backups, and the backups that an operator names. `raft-actor` has the
+//! schedule and the log archive.
 
-pub(crate) mod archive;
-mod attempt;
 #[cfg(feature = "s3")]
 mod bucket;
 #[cfg(feature = "s3")]
 mod bucket_variables;
-mod destination;
 mod directory;
 pub(crate) mod fetch;
+mod folder;
 pub(crate) mod init;
-mod lineage;
 pub(crate) mod location;
-mod name;
-pub(crate) mod progress;
-mod retention;
-pub(crate) mod schedule;
+pub(crate) mod place;
 #[cfg(feature = "s3")]
 mod secrets;
-mod source;
 
-pub(crate) const LOG_TARGET: &str = "raft_net_http::backups";
+pub(crate) use raft_actor::internal::backups::LOG_TARGET;

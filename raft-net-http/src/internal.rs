@@ -11,10 +11,7 @@ pub use crate::{
         uploads::{Upload, Uploads},
     },
     auth::logged_in::LoggedIn,
-    backups::{
-        archive::reader::{Archive, Heads, Start, parse_time},
-        init::{Chosen, InitSettings, LastSaved},
-    },
+    backups::{fetch::backup_files, init::InitSettings},
     common::{
         body_hash::BodyHash,
         failure::Refusal,

@@ -40,7 +40,6 @@ use crate::{
     entry::{Entries, SnapshotMeta},
     error::{ReadError, SnapshotError, WriteError},
     events::EventKind,
-    membership::Membership,
     message::{Envelope, Message},
     meters::Meters,
     observer::Observer,
@@ -184,7 +183,7 @@ impl Actor for Consensus {
         self.publish_leader();
         if self.shutdown.is_stopped() {
             self.record_at_stop();
-            self.order_last_snapshot(context.runtime(), now);
+            self.close_log(context.runtime(), now);
             self.shutdown.state.set_final_status(self.status(now));
             context.stop();
         } else {
@@ -409,15 +408,16 @@ impl Consensus {
         &self,
         after: LogIndex,
         bytes_max: u64,
-        range: oneshot::Sender<(Unarchived, Membership)>,
+        range: oneshot::Sender<Unarchived>,
         reply: oneshot::Sender<Result<Entries, String>>,
     ) {
-        let Some(found) = self.raft.unarchived(after) else { return };
-        let (first, last) = (found.previous.index.next(), found.last);
+        let Some(found) = self.raft.unarchived(false) else { return };
+        let Some(previous) = found.previous(after) else { return };
+        let (first, last) = (previous.index.next(), found.last);
         if first <= last {
             self.actors.log_store.send(ToLogStore::Replay { first, last, bytes_max, reply });
         }
-        let _ = range.send((found, self.raft.membership().clone()));
+        let _ = range.send(found);
     }
 
     fn found_cluster(&mut self, input: Input, refusal: oneshot::Sender<String>) {

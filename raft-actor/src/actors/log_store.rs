@@ -68,6 +68,9 @@ impl LogStore {
                     self.consensus.send(result);
                 }
                 ToLogStore::Replay { first, last, bytes_max, reply } => {
+                    if !self.is_full {
+                        self.store().await?;
+                    }
                     let entries = self.storage.read(first, last, bytes_max).await;
                     // The applier may have stopped. After an error, it stops the node.
                     let _ = reply.send(entries.map_err(|error| error.to_string()));

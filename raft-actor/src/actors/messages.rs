@@ -22,7 +22,7 @@ use crate::{
     error::{DigestError, SnapshotError},
     events::Subscriber,
     membership::{
-        ChangeError, Membership, MembershipChange, TransferError,
+        ChangeError, MembershipChange, TransferError,
         decision::{ApplyFailure, Decision},
     },
     message::{Envelope, IdentityMismatch, Message},
@@ -88,7 +88,7 @@ pub(crate) enum ToConsensus {
     ReadApplied {
         after: LogIndex,
         bytes_max: u64,
-        range: oneshot::Sender<(Unarchived, Membership)>,
+        range: oneshot::Sender<Unarchived>,
         entries: oneshot::Sender<Result<Entries, String>>,
     },
     Status(oneshot::Sender<Status>),

@@ -5,11 +5,7 @@ use std::{marker::PhantomData, path::PathBuf, sync::Arc};
 use async_trait::async_trait;
 use tokio::sync::oneshot;
 
-use super::{
-    Consistency, Node, ShutdownOutcome,
-    archive::{self, AppliedEntries},
-    creation, outbox, purge,
-};
+use super::{Consistency, Node, ShutdownOutcome, archive::BackupNode, creation, outbox, purge};
 use crate::{
     actors::messages::{DigestReply, ToConsensus},
     backup::Backup,
@@ -65,7 +61,7 @@ pub trait AnyNode: Send + Sync {
     fn start_shutdown(&self);
     /// Returns whether the node has stopped, cleanly or after an error.
     fn has_stopped(&self) -> bool;
-    /// Publishes an event about an automatic action. This is public only for `raft-net-http`.
+    /// Publishes an event about an automatic action. This is public only for shards and backups.
     #[doc(hidden)]
     fn publish_self_repair(&self, action: String) {
         let _ = action;
@@ -97,24 +93,11 @@ pub trait AnyNode: Send + Sync {
     fn found_cluster(&self, _: Membership, _backup: Option<PathBuf>) -> BoxFuture<'_, Result<bool, String>> {
         Box::pin(async { Err("this kind of node can't found a cluster".to_owned()) })
     }
-    /// False for a witness, and for one of several groups. This and the next two methods are public only for
-    /// the log archive.
+    /// This is public only for the scheduled backups.
     #[doc(hidden)]
-    fn holds_log_for_archive(&self) -> bool {
-        false
+    fn for_backups(&self) -> Option<BackupNode> {
+        None
     }
-    /// Reads about `bytes_max` of the applied entries after an index.
-    #[doc(hidden)]
-    fn read_applied(
-        &self,
-        _: LogIndex,
-        _bytes_max: u64,
-    ) -> BoxFuture<'_, Result<Option<AppliedEntries>, String>> {
-        Box::pin(async { Err("this kind of node can't archive its log".to_owned()) })
-    }
-    /// Lets the node compact its log up to this entry.
-    #[doc(hidden)]
-    fn record_archived(&self, _: LogIndex) {}
     /// This is public only for the admin routes, whose timeouts follow it.
     #[doc(hidden)]
     fn known_config(&self) -> Option<&Config> {
@@ -250,20 +233,8 @@ impl<S: BatchStateMachine> AnyNode for Node<S> {
         creation::found_cluster(self.cast(), members, backup, None)
     }
 
-    fn read_applied(
-        &self,
-        after: LogIndex,
-        bytes_max: u64,
-    ) -> BoxFuture<'_, Result<Option<AppliedEntries>, String>> {
-        archive::read_applied(self.cast(), after, bytes_max)
-    }
-
-    fn holds_log_for_archive(&self) -> bool {
-        self.0.archive.is_on
-    }
-
-    fn record_archived(&self, through: LogIndex) {
-        archive::record_archived(&self.cast(), through);
+    fn for_backups(&self) -> Option<BackupNode> {
+        Some(BackupNode(self.cast()))
     }
 
     fn purge_log(&self) -> BoxFuture<'_, Result<LogIndex, String>> {

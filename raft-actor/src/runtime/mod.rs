@@ -94,7 +94,7 @@ pub trait Runtime: Send + Sync + 'static {
     /// Returns the current time.
     fn now(&self) -> Time;
 
-    /// Returns the wall-clock time since 1970. Only the first term of a restored cluster depends on it.
+    /// Returns the wall-clock time since 1970. It dates backups, and gives a restored cluster its first term.
     /// Default: the system clock.
     fn unix_time(&self) -> Duration {
         system_unix_time()

@@ -71,8 +71,15 @@ pub struct Evidence {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ArchiveStatus {
-    /// The date of the oldest backup from which the archive has no gap, in seconds since 1970.
+    /// The earliest time from which the archive has no gap, in seconds since 1970. `None` unless the node has
+    /// found a backup and all later files within six times `archive_interval`.
     pub start_seconds: Option<u64>,
+    /// The latest time that this node has archived, in seconds since 1970.
+    #[serde(default)]
+    pub end_seconds: Option<u64>,
+    /// Whether the newest backup or a later entry is missing.
+    #[serde(default)]
+    pub has_gap: bool,
     /// The entry after which this node continues to archive.
     pub last_entry: LogIndex,
     /// The number of applied entries that this node has not archived yet.

@@ -68,6 +68,7 @@ async fn answer(
         Question::ClientAddress => json(&Ok::<_, ApiError>(process.client_address.get())),
         Question::TakeSnapshot => json(&local?.take_snapshot().await),
         Question::Candidacy(backup) => json(&process.candidacy(backup).await),
+        Question::Histories => json(&process.histories().await),
         Question::Found(founding) => json(&process.found(*founding).await),
         Question::Purge => json(&purge::purge_own(process).await),
         Question::Digest(time) => json(&local?.digest(time, false).await),

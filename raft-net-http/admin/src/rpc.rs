@@ -59,6 +59,8 @@ pub(crate) enum Question {
     Candidacy(Option<String>),
     /// The answer says whether the node has founded the cluster.
     Found(Box<Founding>),
+    /// The answer is the [`Overview`](raft_actor::internal::backups::Overview) of `backup_to`.
+    Histories,
     /// A question about one of several groups.
     About(GroupId, Box<Question>),
 }

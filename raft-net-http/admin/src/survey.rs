@@ -45,7 +45,7 @@ pub(crate) struct Judged<T> {
 pub(crate) struct Survey {
     addresses: BTreeMap<NodeId, String>,
     statuses: BTreeMap<NodeId, Statuses>,
-    evidence: BTreeMap<NodeId, Evidence>,
+    pub(crate) evidence: BTreeMap<NodeId, Evidence>,
     pub(crate) health: Health,
     /// Replaces the verdict if the node that has asked was removed or replaced, and so lacks responses.
     removal: Option<Summary>,

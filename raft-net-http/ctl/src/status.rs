@@ -1,17 +1,21 @@
 //! The commands `status` and `health`.
 
 use std::{
+    collections::BTreeMap,
     io::Write,
     thread,
     time::{Duration, Instant},
 };
 
-use raft_actor::{status::Cause, types::NodeId};
+use raft_actor::{
+    internal::backups::shown_seconds,
+    status::{ArchiveStatus, Cause},
+    types::NodeId,
+};
 use raft_actor_client::{
     ClientError, Cluster, HealthReport, Operator, Reason, groups::Overview, internal::words, printable,
     summary::Summary,
 };
-use time::OffsetDateTime;
 
 use crate::{Failure, groups, versions::table_of_nodes};
 
@@ -150,20 +154,43 @@ pub(crate) fn show(operator: &Operator, json: bool, out: &mut dyn Write) -> Resu
     judged.print_problems(out)
 }
 
-/// The files of one node are enough, so this describes the best one. Each may have its own directory.
+/// Each node may have its own directory, so a line has the claim of one node. Of those that reach back equally
+/// far, it is the best one.
 fn describe_archive(health: &HealthReport) -> Option<String> {
-    let best = health.archives.values().max_by_key(|it| (it.last_entry, it.unsaved_entries))?;
-    let start = health.archives.values().filter_map(|it| it.start_seconds).min();
-    let start = start.and_then(|seconds| OffsetDateTime::from_unix_timestamp(seconds as i64).ok());
-    let Some(at) = start else { return Some("The log archive does not continue from a backup yet.".into()) };
-    let start: String =
-        format!("reaches back to {}T{:02}:{:02}:{:02}Z", at.date(), at.hour(), at.minute(), at.second());
-    let seconds: u64 = best.unsaved_seconds + 1;
-    Some(match best.unsaved_entries {
-        0 => format!("The log archive {start}, and has every entry."),
-        1 => format!("The log archive {start}, and lacks 1 entry of the last {seconds} s."),
-        count => format!("The log archive {start}, and lacks {count} entries of the last {seconds} s."),
-    })
+    let all = || health.archives.iter().map(|(node, archive)| (*node, *archive));
+    let applied: u64 = all().map(|(_, it)| it.last_entry.0 + it.unsaved_entries).max()?;
+    let seconds: u64 = all().map(|(_, it)| it.unsaved_seconds).max()? + 1;
+    let kind = |it: &ArchiveStatus| (it.start_seconds.is_none(), it.start_seconds, it.has_gap);
+    let mut kinds = BTreeMap::new();
+    for (node, archive) in all() {
+        kinds.entry(kind(&archive)).or_insert_with(Vec::new).push((node, archive));
+    }
+    let line = |nodes: &Vec<(NodeId, ArchiveStatus)>| {
+        let (node, best) = nodes.iter().rev().max_by_key(|(_, it)| (it.last_entry, it.end_seconds))?;
+        let is_of_all = kinds.len() == 1 && nodes.iter().all(|(_, it)| it.last_entry == best.last_entry);
+        let owner: String = if is_of_all { String::new() } else { format!(" of node {node}") };
+        Some(format!("The log archive{owner} {}", describe_claim(best, applied - best.last_entry.0, seconds)))
+    };
+    Some(Vec::from_iter(kinds.values().filter_map(line)).join("\n"))
+}
+
+fn describe_claim(archive: &ArchiveStatus, unsaved: u64, seconds: u64) -> String {
+    let Some(start) = archive.start_seconds else {
+        return match archive.has_gap {
+            true => "has a gap, and does not continue from the newest backup.".to_owned(),
+            false => "is not known to continue from a backup.".to_owned(),
+        };
+    };
+    let rest: String = match unsaved {
+        0 => "has every entry".to_owned(),
+        1 => format!("lacks 1 entry of the last {seconds} s"),
+        count => format!("lacks {count} entries of the last {seconds} s"),
+    };
+    let end = archive
+        .end_seconds
+        .filter(|end| *end >= start)
+        .map(|end| format!(" Its times end at {}.", shown_seconds(end)));
+    format!("reaches back to {}, and {rest}.{}", shown_seconds(start), end.unwrap_or_default())
 }
 
 fn show_nodes(cluster: &Cluster, health: &HealthReport, out: &mut dyn Write) -> Result<(), Failure> {

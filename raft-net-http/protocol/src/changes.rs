@@ -163,7 +163,7 @@ pub struct Creation {
     /// The backup with which the cluster begins: the name of a file in `backup_to`, a path on the nodes, or
     /// `s3://bucket/path/file`.
     pub restore: Option<String>,
-    /// Consents to a cluster that lacks data of the backups in `backup_to`. It must name the last-saved one.
+    /// Consents to a cluster that lacks data of the backups in `backup_to`. A refusal names the value.
     pub despite: Option<String>,
 }
 

@@ -101,7 +101,9 @@ fn report(error: StateMachineError) -> u8 {
     if error.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == io::ErrorKind::BrokenPipe) {
         return EXIT_BROKEN_PIPE;
     }
-    let _ = writeln!(io::stderr(), "error: {}", printable(&error.to_string()));
+    let text: String = error.to_string();
+    let lines: Vec<&str> = if error.is::<replay::Refused>() { text.lines().collect() } else { vec![&text] };
+    let _ = writeln!(io::stderr(), "error: {}", Vec::from_iter(lines.into_iter().map(printable)).join("\n"));
     EXIT_REFUSED
 }
 

@@ -4,8 +4,7 @@ use std::{
     error::Error,
     io::{self, ErrorKind, Read},
     iter,
-    time::Duration,
-    time::SystemTime,
+    time::{Duration, Instant},
 };
 
 use bytes::{Buf, Bytes};
@@ -18,12 +17,11 @@ use object_store::{
     list::{PaginatedListOptions, PaginatedListStore},
     path::Path,
 };
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Runtime;
 
 use super::{
     bucket_variables::{configure, variables},
-    destination::{Destination, Pieces, UNAVAILABLE},
-    name::PREFIX,
+    folder::{Folder, Pages, Pieces, UNAVAILABLE, runtime},
     secrets::{status_in, without_secrets},
 };
 
@@ -53,7 +51,7 @@ pub(super) struct Bucket {
     store: AmazonS3,
     /// Empty, or ends with a slash.
     prefix: String,
-    runtime: Runtime,
+    runtime: &'static Runtime,
 }
 
 impl Bucket {
@@ -67,7 +65,7 @@ impl Bucket {
             store: builder.clone().build().map_err(failure)?,
             builder,
             prefix: if path.is_empty() { String::new() } else { format!("{path}/") },
-            runtime: Builder::new_current_thread().enable_all().build()?,
+            runtime: runtime()?,
         })
     }
 
@@ -85,6 +83,16 @@ impl Bucket {
 
     fn wait_long<T>(&self, request: impl Future<Output = object_store::Result<T>>) -> io::Result<T> {
         self.runtime.block_on(request).map_err(failure)
+    }
+
+    /// Object Lock demands a checksum for each part, which some other servers refuse.
+    fn with_any_checksum<T>(&self, send: impl Fn(&AmazonS3) -> io::Result<T>) -> io::Result<T> {
+        match send(&self.store) {
+            Err(error) if error.kind() == ErrorKind::InvalidInput => send(
+                &self.builder.clone().with_checksum_algorithm(Checksum::SHA256).build().map_err(failure)?,
+            ),
+            sent => sent,
+        }
     }
 
     /// Begins an upload with its first part.
@@ -116,15 +124,26 @@ fn parts(pieces: Pieces<'_>) -> impl Iterator<Item = io::Result<Bytes>> {
     iter::repeat_with(next).map_while(Result::transpose)
 }
 
-impl Destination for Bucket {
-    fn visit(&self, visit: &mut dyn FnMut(&str)) -> io::Result<()> {
-        let (prefix, mut page_token) = (format!("{}{PREFIX}", self.prefix), None);
+impl Folder for Bucket {
+    fn list(&self, prefix: &str, start: &str, pages: Pages<'_>) -> io::Result<()> {
+        let (prefix, mut page_token) = (format!("{}{prefix}", self.prefix), None);
+        let offset: Option<String> = (!start.is_empty()).then(|| format!("{}{start}", self.prefix));
         loop {
-            let options =
-                PaginatedListOptions { delimiter: Some("/".into()), page_token, ..Default::default() };
-            let page = self.wait(self.store.list_paginated(Some(&prefix), options))?;
+            let (delimiter, offset) = (Some("/".into()), offset.clone().filter(|_| page_token.is_none()));
+            let options = PaginatedListOptions { delimiter, page_token, offset, ..Default::default() };
+            let (began, request) =
+                (Instant::now(), || self.wait(self.store.list_paginated(Some(&prefix), options.clone())));
+            // The library does not retry a page whose body breaks off. Its own retries take longer.
+            let page = request().or_else(|error| {
+                match error.kind() == UNAVAILABLE && began.elapsed() < RETRY.backoff.max_backoff {
+                    true => request(),
+                    false => Err(error),
+                }
+            })?;
             let paths = page.result.objects.iter().map(|object| object.location.as_ref());
-            paths.filter_map(|path: &str| path.strip_prefix(&self.prefix)).for_each(&mut *visit);
+            pages(
+                paths.filter_map(|path: &str| Some(path.strip_prefix(&self.prefix)?.to_owned())).collect(),
+            )?;
             page_token = page.page_token.filter(|token| !token.is_empty());
             if page_token.is_none() {
                 return Ok(());
@@ -139,9 +158,8 @@ impl Destination for Bucket {
         Ok(Box::new(Download { bucket: self, name, e_tag, size, received: 0, body_start: 0, body, piece }))
     }
 
-    fn metadata(&self, name: &str) -> io::Result<(u64, SystemTime)> {
-        let meta = self.get(name, GetOptions::new())?.meta;
-        Ok((meta.size, meta.last_modified.into()))
+    fn size(&self, name: &str) -> io::Result<u64> {
+        Ok(self.get(name, GetOptions::new())?.meta.size)
     }
 
     fn check_writable(&self, name: &str) -> io::Result<()> {
@@ -155,14 +173,13 @@ impl Destination for Bucket {
     fn save(&self, name: &str, pieces: Pieces<'_>) -> io::Result<()> {
         let mut parts = parts(pieces);
         let first: Bytes = parts.next().transpose()?.unwrap_or_default();
-        let mut upload = match self.begin(&self.store, name, &first) {
-            // Object Lock demands a checksum for each part, which some other servers refuse.
-            Err(error) if error.kind() == ErrorKind::InvalidInput => {
-                let store = self.builder.clone().with_checksum_algorithm(Checksum::SHA256).build();
-                self.begin(&store.map_err(failure)?, name, &first)?
-            }
-            upload => upload?,
-        };
+        if first.len() < PART_BYTES {
+            let path: Path = self.path(name)?;
+            return self
+                .with_any_checksum(|store| self.wait_long(store.put(&path, first.clone().into())))
+                .map(drop);
+        }
+        let mut upload = self.with_any_checksum(|store| self.begin(store, name, &first))?;
         drop(first);
         let sent = parts.try_for_each(|part| self.wait_long(upload.put_part(part?.into())));
         let completed = sent.and_then(|()| self.wait_long(upload.complete()).map(drop));

@@ -5,16 +5,18 @@ use std::{
     io::{self, ErrorKind, Read, Write},
     os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
-    time::SystemTime,
 };
 
 use raft_actor::internal::sync_shared_directory;
 
-use super::destination::{Destination, Pieces};
+use super::folder::{Folder, Pages, Pieces};
 use crate::common::disk_reserve::disk_reserve;
 
 /// How much to write between two fsyncs. If a log uses the same disk, a large fsync would delay its writes.
 const SYNC_BYTES: usize = 8 << 20;
+
+/// How many names a page of a listing has.
+const PAGE_NAMES: usize = 1000;
 
 pub(crate) struct Directory {
     path: PathBuf,
@@ -78,19 +80,23 @@ impl Directory {
     }
 }
 
-impl Destination for Directory {
-    fn visit(&self, visit: &mut dyn FnMut(&str)) -> io::Result<()> {
+impl Folder for Directory {
+    fn list(&self, prefix: &str, _: &str, pages: Pages<'_>) -> io::Result<()> {
         let entries = match fs::read_dir(&self.path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             entries => entries?,
         };
+        let mut page: Vec<String> = Vec::new();
         for entry in entries {
             let entry = entry?;
-            if entry.file_type().is_ok_and(|kind| kind.is_file()) {
-                entry.file_name().to_str().into_iter().for_each(&mut *visit);
+            let name: Option<String> =
+                entry.file_name().into_string().ok().filter(|it| it.starts_with(prefix));
+            page.extend(name.filter(|_| entry.file_type().is_ok_and(|kind| kind.is_file())));
+            if page.len() == PAGE_NAMES {
+                pages(std::mem::take(&mut page))?;
             }
         }
-        Ok(())
+        pages(page)
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn Read + '_>> {
@@ -101,9 +107,8 @@ impl Destination for Directory {
         Ok(Box::new(file))
     }
 
-    fn metadata(&self, name: &str) -> io::Result<(u64, SystemTime)> {
-        let metadata = fs::metadata(self.path.join(name))?;
-        Ok((metadata.len(), metadata.modified()?))
+    fn size(&self, name: &str) -> io::Result<u64> {
+        Ok(fs::metadata(self.path.join(name))?.len())
     }
 
     fn check_writable(&self, _: &str) -> io::Result<()> {
@@ -176,13 +181,14 @@ mod tests {
         let directory = Directory::new(&path, "writer");
         let broken = [Ok("half".into()), Err(io::Error::other("broken"))];
         assert_eq!(directory.save("file", &mut broken.into_iter()).unwrap_err().to_string(), "broken");
-        assert_eq!(directory.list().unwrap(), [""; 0]);
+        let names = || Vec::from_iter(fs::read_dir(&path).unwrap().map(|it| it.unwrap().file_name()));
+        assert_eq!(names(), [""; 0]);
 
         fs::write(&directory.part, "from a crash").unwrap();
         directory.save("file", &mut [Ok("one".into())].into_iter()).unwrap();
         let again = directory.save("file", &mut [Ok("two".into())].into_iter());
         assert_eq!(again.unwrap_err().kind(), ErrorKind::AlreadyExists);
-        assert_eq!(directory.list().unwrap(), ["file"]);
+        assert_eq!(names(), ["file"]);
         assert_eq!(fs::read(path.join("file")).unwrap(), b"one");
         assert_eq!(fs::metadata(path.join("file")).unwrap().permissions().mode() & 0o777, 0o600);
     }

@@ -1,26 +1,28 @@
 //! Reads the backup that an operator has named for a restore: a file, or a URL.
 
 use std::{
-    cmp::Reverse,
     fs,
     io::{self, ErrorKind, Read},
     iter,
     path::{Path, PathBuf},
+    sync::Arc,
     thread,
     time::SystemTime,
 };
 
 use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, checksum};
-use raft_actor::backup::{BackupReader, CHUNK_BYTES, Header};
+use raft_actor::{
+    backup::{BackupReader, CHUNK_BYTES, Header},
+    internal::backups::{ARCHIVE, Files, Name, Overview},
+};
 
 use super::{
     LOG_TARGET,
-    destination::{Destination, UNAVAILABLE},
     directory::Directory,
-    lineage::lineages,
+    folder::{Folder, UNAVAILABLE, runtime},
     location::Location,
-    name::Name,
+    place::Place,
 };
 use crate::common::temporary::MAY_SUCCEED_LATER;
 
@@ -88,7 +90,7 @@ fn read_url<T: Send>(url: &str, read: &(dyn Fn(&mut dyn Read) -> io::Result<T> +
     let url: String = location.to_string();
     let parent = url.rsplit_once('/').and_then(|(parent, name)| Some((Location::parse(parent).ok()?, name)));
     let result: io::Result<T> = match parent {
-        Some((parent, name)) => on_thread(|| read(&mut parent.open("")?.open(name)?)),
+        Some((parent, name)) => on_thread(|| read(&mut parent.open()?.open(name)?)),
         None => Err(io::Error::new(ErrorKind::NotFound, "the URL names only a bucket")),
     };
     result.map_err(|error| {
@@ -100,50 +102,37 @@ fn read_url<T: Send>(url: &str, read: &(dyn Fn(&mut dyn Read) -> io::Result<T> +
     })
 }
 
-/// If `location` holds scheduled backups, returns an error text that names the newest one of each cluster.
+/// If `location` holds scheduled backups, returns an error text that names the newest one of each history.
 pub(crate) fn newest_in(location: &Location) -> Option<String> {
-    let place: String = location.to_string();
-    on_thread(|| describe_backups(&*location.open("")?, place.trim_end_matches('/'))).ok()?
+    let files = Files::new(Arc::new(Place::new(location.clone())));
+    let overview: Overview =
+        on_thread(|| runtime()?.block_on(Overview::read(&files, false, unix_seconds()))).ok()?;
+    overview.newest_in(location.to_string().trim_end_matches('/'))
 }
 
-fn describe_backups(destination: &dyn Destination, place: &str) -> io::Result<Option<String>> {
-    let mut names = Vec::from_iter(destination.list()?.iter().filter_map(|file| Name::parse(file)));
-    names.sort_by_key(|name| (name.cluster, Reverse(*name)));
-    let now: u64 = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    let (mut newest, mut warnings): (String, String) = Default::default();
-    for with_id in names.chunk_by(|one, other| one.cluster == other.cluster) {
-        let (clusters, unreadable) = lineages(destination, with_id);
-        // The log needs no clock. With shards, many backups have the same index.
-        let order = |name: &Name| (name.index, name.seconds <= now, name.seconds);
-        let choices = Vec::from_iter(clusters.iter().filter_map(|all| all.iter().copied().max_by_key(order)));
-        let future = with_id.iter().filter(|name| name.seconds > now).count();
-        if future > 0 {
-            warnings += &format!("{future} file(s) have a future date, so a clock is or was wrong; ");
+pub(super) fn unix_seconds() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
+
+/// Returns the files in `place` if that is a value of `backup_to`, and no data directory. An empty directory
+/// may be the mount point of a share.
+///
+/// # Errors
+///
+/// The URL is invalid.
+pub fn backup_files(place: &Path) -> Result<Option<Files>, String> {
+    let is_backup = |entry: fs::DirEntry| Name::parse(&entry.file_name().to_string_lossy()).is_some();
+    let has_backups = || place.read_dir().is_ok_and(|entries| entries.flatten().any(is_backup));
+    let is_empty = || place.read_dir().is_ok_and(|mut entries| entries.next().is_none());
+    let has_log: bool = ["raft", "group0"].iter().any(|log| place.join(log).exists());
+    let location: Location = match as_url(place) {
+        Some(url) => Location::parse(url)?,
+        None if !has_log && (place.join(ARCHIVE).is_dir() || has_backups() || is_empty()) => {
+            Location::Directory(place.to_owned())
         }
-        if choices.len() > 1 {
-            let size =
-                |name: &Name| Ok(format!("{name} has {} bytes", destination.metadata(&name.to_string())?.0));
-            warnings += &format!(
-                "{} clusters have had the id {}, so one may have started again empty, or replaced all its \
-                 disks: {}; ",
-                choices.len(),
-                with_id[0].cluster.0,
-                choices.iter().map(size).collect::<io::Result<Vec<String>>>()?.join(", and ")
-            );
-        }
-        if let Some(name) = unreadable.first() {
-            let count: usize = unreadable.len();
-            warnings +=
-                &format!("this omits {count} damaged or unreadable file(s), the newest being {name}; ");
-        }
-        newest.extend(choices.iter().map(|name| format!(" {place}/{name}")));
-    }
-    let newest: &str = if newest.is_empty() { " none" } else { &newest };
-    Ok((!names.is_empty()).then(|| {
-        format!(
-            "{place} holds backups, so name one of them; {warnings}the newest of each cluster is:{newest}"
-        )
-    }))
+        None => return Ok(None),
+    };
+    Ok(Some(Files::new(Arc::new(Place::new(location)))))
 }
 
 /// A bucket has a runtime of its own, which can't run on a thread of the caller's runtime.

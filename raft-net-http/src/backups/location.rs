@@ -7,10 +7,7 @@ use std::{
 
 use raft_actor_protocol::parse_bool;
 
-use super::{destination::Destination, directory::Directory};
-
-/// The directory of the log archive in `backup_to`. Releases before 0.1.6 ignore it.
-pub(crate) const ARCHIVE: &str = "archive";
+use super::{directory::Directory, folder::Folder};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Location {
@@ -75,44 +72,16 @@ impl Location {
         Ok(Location::Bucket { bucket: bucket.to_owned(), path: path.to_owned() })
     }
 
-    /// Contacts no server yet. Don't call this in async code. `writer` names the unfinished file in a
-    /// directory, so it must differ between processes that share the directory.
-    pub(crate) fn open(&self, writer: &str) -> io::Result<Box<dyn Destination>> {
-        self.open_leaving(writer, 0)
-    }
-
-    /// In a directory, each new file leaves `room` further bytes free.
-    pub(crate) fn open_leaving(&self, writer: &str, room: u64) -> io::Result<Box<dyn Destination>> {
+    /// Contacts no server yet. Don't use the result in async code.
+    pub(crate) fn open(&self) -> io::Result<Box<dyn Folder + Send + Sync>> {
         match self {
-            Location::Directory(path) => Ok(Box::new(Directory::new(path, writer).leaving(room))),
+            Location::Directory(path) => Ok(Box::new(Directory::new(path, ""))),
             #[cfg(feature = "s3")]
             Location::Bucket { bucket, path } => Ok(Box::new(super::bucket::Bucket::new(bucket, path)?)),
             #[cfg(not(feature = "s3"))]
             Location::Bucket { .. } => Err(io::Error::other(LACKS_FEATURE)),
         }
     }
-
-    /// Does the same for the log archive.
-    pub(crate) fn open_archive(&self, writer: &str, room: u64) -> io::Result<Box<dyn Destination>> {
-        match self {
-            Location::Directory(path) => {
-                Ok(Box::new(Directory::new(&path.join(ARCHIVE), writer).nested().leaving(room)))
-            }
-            Location::Bucket { bucket, path } => {
-                let path: String = format!("{path}/{ARCHIVE}").trim_start_matches('/').to_owned();
-                Location::Bucket { bucket: bucket.clone(), path }.open(writer)
-            }
-        }
-    }
-}
-
-/// Without `log_archive`, something else can have the name of that directory.
-pub(super) fn unless_foreign<T: Default>(result: io::Result<T>, has_archive: bool) -> io::Result<T> {
-    const FOREIGN: [io::ErrorKind; 2] = [io::ErrorKind::PermissionDenied, io::ErrorKind::NotADirectory];
-    result.or_else(|error| match !has_archive && FOREIGN.contains(&error.kind()) {
-        true => Ok(T::default()),
-        false => Err(io::Error::new(error.kind(), format!("in its directory `{ARCHIVE}`: {error}"))),
-    })
 }
 
 /// Refuses what was meant as something else. A node would create such a directory on its own disk.

@@ -137,7 +137,7 @@ pub struct Endpoint {
     pub(crate) init: Arc<OnceLock<crate::backups::init::InitSettings>>,
     pub(crate) drill_alarm: Arc<OnceLock<raft_actor::status::Alarm>>,
     pub(crate) clients: Arc<OnceLock<Arc<dyn crate::common::client_count::ClientCount>>>,
-    pub(crate) backups: Arc<crate::backups::progress::Progress>,
+    pub(crate) backups: Arc<OnceLock<Result<raft_actor::internal::backups::Backups, String>>>,
     pub(crate) notices: Arc<Mutex<std::collections::BTreeMap<String, String>>>,
     pub(crate) next_start: Arc<OnceLock<Vec<Arc<dyn crate::common::next_start::NextStart>>>>,
 }
@@ -167,7 +167,7 @@ impl Endpoint {
             next_start: Arc::default(),
             drill_alarm: Arc::default(),
             clients: Arc::default(),
-            backups: Arc::new(crate::backups::progress::Progress::new()),
+            backups: Arc::default(),
         }
     }
 

@@ -19,6 +19,7 @@ use futures_util::future::poll_immediate;
 use raft_actor::{
     config::Config,
     internal::ProblemKind,
+    internal::backups::{Backups, Schedule},
     runtime::{BoxFuture, use_batch_scheduling},
     status::Alarm,
     transport::Transport,
@@ -45,7 +46,7 @@ use super::{
 };
 use crate::{
     Endpoint, FrameLimits, RequestGuard, Tls,
-    backups::{archive::state::Archiving, init::InitSettings, schedule::Schedule},
+    backups::{init::InitSettings, place::start_backups},
     common::{file_budget::FileBudget, next_start::NextStart},
     nodes::{Nodes, Served},
     peer::{http_addresses::HttpSettings, join::Join},
@@ -68,7 +69,7 @@ pub struct Listen {
     data: Option<PathBuf>,
     timeouts: Timeouts,
     frame_bytes_min: usize,
-    backups: Option<Schedule>,
+    backups: Option<(Schedule, String)>,
     self_repair: bool,
     /// Set if the node may ask to join.
     pub(crate) join: Option<Join>,
@@ -164,7 +165,7 @@ impl Listen {
     pub fn with_config(mut self, config: &Config) -> Listen {
         self.timeouts = Timeouts::of(config);
         self.frame_bytes_min = FrameLimits::bytes_beyond_default(config).unwrap_or(0);
-        self.backups = Schedule::of(config);
+        self.backups = Schedule::of(config).zip(config.backup_to.clone());
         self.self_repair = config.self_repair && !config.drill;
         self.skips_panics = config.skip_panics == Some(true);
         self.notifies_systemd = config.notify_systemd;
@@ -277,7 +278,9 @@ pub(super) fn start_servers(
         let (data, transport) = (endpoint.data.get().cloned(), endpoint.transport_for_requests());
         // Only the admin routes respond to requests for the settings.
         let peers = endpoint.responder.get().map(|_| Arc::new(transport) as Arc<dyn Transport>);
-        backups.start(node.served_nodes(), endpoint.cluster, data, peers, &endpoint.backups);
+        endpoint
+            .backups
+            .get_or_init(|| start_backups(backups, node.served_nodes(), endpoint.cluster, data, peers));
     }
     let routes = Mutex::new(routes);
     let routes = move |config: &mut web::ServiceConfig| {
@@ -294,7 +297,7 @@ pub(super) type Starting = BoxFuture<'static, Result<Servers, ListenError>>;
 pub(super) struct Servers {
     pub(super) handles: Vec<ServerHandle>,
     pub(super) drain: Arc<Drain>,
-    pub(super) archive: Arc<Archiving>,
+    pub(super) backups: Option<Backups>,
     pub(super) timeouts: Timeouts,
     pub(super) other: Option<Running>,
     pub(super) notifies_systemd: bool,
@@ -338,7 +341,7 @@ async fn bind_and_start(
     contact_peers(nodes, &endpoint, &listen);
     let (guard, body_bytes_max) = (listen.guard.clone().for_server(), listen.body_bytes_max);
     let drain: Arc<Drain> = listen.mounted.clone().unwrap_or_default();
-    let (shared_drain, archive) = (drain.clone(), endpoint.backups.archive.clone());
+    let (shared_drain, backups) = (drain.clone(), endpoint.backups.get().cloned().and_then(Result::ok));
     let clients = endpoint.clients.clone();
     let app = move |for_clients: bool, for_nodes: bool| {
         // Each worker calls this on its own thread.
@@ -382,7 +385,7 @@ async fn bind_and_start(
     let scheme = if listen.tls.is_some() { "https" } else { "http" };
     report(&format!("node {node} is ready at {scheme}://{address}"));
     Ok(Servers {
-        archive,
+        backups,
         handles,
         drain,
         timeouts: listen.timeouts,

@@ -11,12 +11,13 @@ use std::{
 
 use raft_actor::{
     internal::ProblemKind,
+    internal::backups::Backups,
     status::{Alarm, ArchiveStatus},
 };
 
 use crate::{
     Endpoint, Tls,
-    backups::{init::InitSettings, progress::Progress},
+    backups::init::InitSettings,
     common::{client_count::ClientCount, disk_reserve::disk_reserve, next_start::NextStart},
 };
 
@@ -26,7 +27,7 @@ pub struct Resources {
     tls: Arc<OnceLock<Tls>>,
     data: Arc<OnceLock<PathBuf>>,
     init: Arc<OnceLock<InitSettings>>,
-    backups: Arc<Progress>,
+    backups: Arc<OnceLock<Result<Backups, String>>>,
     clients: Arc<OnceLock<Arc<dyn ClientCount>>>,
     drill_alarm: Arc<OnceLock<Alarm>>,
     next_start: Arc<OnceLock<Vec<Arc<dyn NextStart>>>>,
@@ -101,7 +102,11 @@ impl Resources {
     /// This is public only for the admin routes.
     #[doc(hidden)]
     pub fn archive(&self) -> Option<ArchiveStatus> {
-        self.backups.archive.status()
+        self.backups()?.archive()
+    }
+
+    fn backups(&self) -> Option<&Backups> {
+        self.backups.get()?.as_ref().ok()
     }
 
     /// Measures the resources. This blocks while the file system does not respond.
@@ -111,11 +116,8 @@ impl Resources {
         let disk_bytes = disk.as_ref().map(|(_, bytes)| *bytes);
         let expiring = expiry.and_then(|expiry| expiry.alarm(SystemTime::now()));
         let mut notices = self.notices.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let local = self.backups.local_notice();
-        notices.extend(local.map(|message| (ProblemKind::BackupsAreLocal.name().to_owned(), message)));
-        notices.extend(
-            self.backups.archive.notices().into_iter().map(|(kind, text)| (kind.name().to_owned(), text)),
-        );
+        let of_backups = self.backups().into_iter().flat_map(Backups::notices);
+        notices.extend(of_backups.map(|(kind, text)| (kind.name().to_owned(), text)));
         let full = self.clients.get().and_then(|clients| clients.notice());
         notices.extend(full.map(|message| (ProblemKind::ConnectionsFull.name().to_owned(), message)));
         let error = self.tls.get().and_then(Tls::file_error);
@@ -128,19 +130,19 @@ impl Resources {
             certificate_expiry: expiry.map(|expiry| expiry.certificate.min(expiry.authority)),
             disk_bytes,
             client_connections: self.clients.get().map(|clients| clients.count()),
-            last_backup: self.backups.newest(),
-            archive: self.backups.archive.status(),
+            last_backup: self.backups().and_then(Backups::newest).map(|it| SystemTime::UNIX_EPOCH + it),
+            archive: self.archive(),
             alarms: [
                 expiring,
                 restart_alarm(&obstacles),
                 self.tls.get().and_then(Tls::public_alarm),
                 disk.and_then(|(volume, bytes)| disk_alarm(&volume, bytes)),
-                self.backups.alarm(),
-                self.backups.archive.alarm(),
+                self.backups.get().and_then(|it| Some(ProblemKind::BackupOverdue.alarm(it.clone().err()?))),
                 self.drill_alarm.get().cloned(),
             ]
             .into_iter()
             .flatten()
+            .chain(self.backups().into_iter().flat_map(Backups::alarms))
             .collect(),
             notices,
         }

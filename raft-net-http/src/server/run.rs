@@ -4,7 +4,7 @@ use std::{future::pending, process::ExitCode, time::Duration};
 
 use actix_web::web;
 use futures_util::future::{OptionFuture, join, join_all};
-use raft_actor::node::ShutdownOutcome;
+use raft_actor::{internal::backups::Backups, node::ShutdownOutcome};
 use tokio::time::{sleep, timeout};
 
 use super::{
@@ -45,7 +45,7 @@ const PAUSE_DELAY: Duration = Duration::from_millis(20);
 ///
 /// 1. For `drain_period`, `/readyz` fails while the node still serves. Each response closes its connection.
 /// 2. The requests in progress get `request_timeout` to finish.
-/// 3. The node transfers leadership, and closes its files.
+/// 3. The node transfers leadership, archives its last entries, and closes its files.
 /// 4. The servers stop accepting. The remaining responses and streams get `shutdown_timeout` to finish.
 ///    Server-sent events get 2 s, and then the server breaks their connection.
 ///
@@ -180,7 +180,7 @@ async fn shut_down(node: &impl Served, servers: Option<Servers>) -> ShutdownOutc
         _ = node.stopped() => {}
         () = async {
             drain(&servers).await;
-            servers.archive.flush().await;
+            OptionFuture::from(servers.backups.as_ref().map(Backups::note_time)).await;
         } => {}
     }
     match node.shutdown().await {

@@ -68,7 +68,7 @@ impl Settings {
                 "{location} is in the data directory, and would be lost with it; use another one"
             ));
         }
-        on_thread(|| location.open("").map(drop)).map_err(|error| error.to_string())?;
+        on_thread(|| location.open().map(drop)).map_err(|error| error.to_string())?;
         Ok(Some(location))
     }
 

@@ -6,7 +6,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use raft_actor::membership::{Membership, MembershipError};
+use raft_actor::{
+    internal::backups::ARCHIVE,
+    membership::{Membership, MembershipError},
+};
 use raft_actor_protocol::Address;
 use rustix::{
     fs::{Access, access},
@@ -14,10 +17,7 @@ use rustix::{
 };
 
 use super::{Settings, SettingsError};
-use crate::backups::{
-    fetch::read_header,
-    location::{ARCHIVE, Location},
-};
+use crate::backups::{fetch::read_header, location::Location};
 
 /// The deepest files that identify data are `group7/raft/META` and `group7/snapshots/*.snap`.
 const DEPTH_MAX: usize = 3;

@@ -64,6 +64,8 @@ pub struct ReplayFailure<'a> {
     pub command: Option<&'a [u8]>,
     /// What has happened.
     pub reason: String,
+    /// Whether another build has recorded another result.
+    pub differs: bool,
 }
 
 impl Replayer {
@@ -228,7 +230,7 @@ impl Replayer {
         let is_cause =
             differs || turn.is_unreadable || (turn.in_progress.is_some() && !take_failed_outside());
         let command = command.filter(|_| is_cause).and_then(|it| (machine_type.application_part)(it));
-        Err(ReplayFailure { id, command, reason })
+        Err(ReplayFailure { id, command, reason, differs })
     }
 
     /// Returns the hash in the digest of the state.

@@ -1,6 +1,6 @@
 //! A clean shutdown: the node finishes its pending writes, transfers leadership, returns the writes that were
-//! forwarded meanwhile, gives its vote to a spare, stops, and takes its [last snapshot](last_snapshot).
-//! [`ShutdownState`] tells the handles of the node how it has ended.
+//! forwarded meanwhile, gives its vote to a spare, stops, and takes its [last snapshot](last_snapshot)
+//! while it archives its last entries. [`ShutdownState`] tells the handles of the node how it has ended.
 
 mod barrier;
 mod last_snapshot;
@@ -8,11 +8,13 @@ mod last_snapshot;
 use std::sync::Arc;
 
 use self::{barrier::Barrier, last_snapshot::PeerDigests};
-use super::{clients::Clients, peers::Peers};
+use super::{Consensus, clients::Clients, peers::Peers};
 use crate::{
+    actors::messages::ToLogStore,
     config::Config,
     core::Raft,
-    shutdown::ShutdownState,
+    runtime::{Affinity, SharedRuntime, mailbox::Addr},
+    shutdown::{ARCHIVE, LastEntries, ShutdownState},
     types::{Role, Time},
 };
 
@@ -185,5 +187,31 @@ impl Shutdown {
             self.phase = Phase::Stopped;
         }
         raft.owes_bound()
+    }
+}
+
+impl Consensus {
+    /// Called when the core has stopped. The log stays open for the last snapshot, and for the archive.
+    pub(super) fn close_log(&mut self, runtime: &SharedRuntime, now: Time) {
+        let state: Arc<ShutdownState> = self.shutdown.state.clone();
+        let archives: bool = state.runs(ARCHIVE) && state.failure().is_none();
+        if let Some(entries) = self.raft.unarchived(true).filter(|_| archives) {
+            let limit = self.config.shutdown_timeout.saturating_add(self.config.election_timeout_max);
+            state.set_last_entries(LastEntries { entries, until: self.shutdown.began.after(limit) });
+        }
+        let snapshot = self.order_last_snapshot(runtime.clone(), now);
+        if snapshot.is_none() && !archives {
+            return;
+        }
+        // The task stops the log store in place of `Actors`.
+        let log_store: Addr<ToLogStore> = std::mem::replace(&mut self.actors.log_store, Addr::new(0));
+        let close = async move {
+            if let Some(snapshot) = snapshot {
+                snapshot.await;
+            }
+            state.ended(ARCHIVE).await;
+            log_store.send(ToLogStore::Stop);
+        };
+        runtime.spawn("last snapshot", Affinity::Any, Box::pin(close));
     }
 }

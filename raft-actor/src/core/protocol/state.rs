@@ -622,6 +622,7 @@ impl Protocol {
             is_log_full: self.is_log_full(),
             snapshot_lacks_space: self.snapshot_lacks_space(),
             is_group_waiting: self.is_group_waiting(),
+            raises_counters: self.waits_for_skip(),
             was_failed_command_applied: self.open_failure().is_some_and(|it| self.was_applied(it.entry)),
             needs_snapshots: self.needs_snapshots(),
             ..Status::default()

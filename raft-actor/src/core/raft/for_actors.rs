@@ -73,7 +73,7 @@ forward! {
     pub(crate) fn stays_full(&self, now: Time) -> bool;
     pub(crate) fn can_replace(&self, index: LogIndex) -> bool;
     pub(crate) fn has_archive(&self) -> bool;
-    pub(crate) fn unarchived(&self, after: LogIndex) -> Option<Unarchived>;
+    pub(crate) fn unarchived(&self, has_stopped: bool) -> Option<Unarchived>;
     pub(crate) fn limited_transfers(&self) -> Option<u64>;
     pub(crate) fn space_report(&self, log_disk: (u64, u64), snapshots: Option<u64>) -> Option<Input>;
 }

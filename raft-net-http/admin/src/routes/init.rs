@@ -11,7 +11,10 @@ use actix_web::{
 };
 use futures_util::future::join_all;
 use raft_actor::{
-    internal::{has_begun_with, says_not_a_member},
+    internal::{
+        backups::{Chosen, Overview},
+        has_begun_with, says_not_a_member,
+    },
     membership::Membership,
     types::NodeId,
 };
@@ -20,7 +23,6 @@ use raft_actor_protocol::{
     changes::{Created, Creation},
     error::ErrorKind,
 };
-use raft_net_http::internal::{Chosen, LastSaved};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
@@ -32,7 +34,7 @@ use crate::{
     },
 };
 
-/// How long the founder may take. It copies the whole backup.
+/// How long a node may take to list the archive, or to copy the whole backup.
 const FOUNDING_TIMEOUT: Duration = Duration::from_secs(3 * 3600);
 
 const CHECK_EVERY: Duration = Duration::from_millis(100);
@@ -53,6 +55,7 @@ pub(crate) async fn create(shared: web::Data<Shared>, body: Bytes) -> Answer<Cre
     let mut created = Created::default();
     if !nodes.has_cluster() {
         let (founder, members) = nodes.check(&request)?;
+        nodes.check_consent(&shared, &request, founder).await?;
         let founding = Founding { members: Some(members), backup: request.restore.clone() };
         created.is_new = nodes.found(&shared, founder, founding).await?;
         let has_same_id = nodes.chosen(founder)?.is_some_and(|it| it.cluster == shared.process.cluster_id);
@@ -70,13 +73,19 @@ pub(crate) async fn create(shared: web::Data<Shared>, body: Bytes) -> Answer<Cre
         let awaits_backup: bool = layout.is_some_and(|it| !it.awaiting_backup.is_empty());
         let has_all = layout.is_none_or(|it| !it.members.is_empty() && groups.len() > it.members.len());
         let writable: usize = groups.values().filter(|group| group.is_writable).count();
-        if has_all && !awaits_backup && writable == groups.len().max(1) {
+        let raises_counters: bool = survey.newest_statuses().values().any(|it| it.raises_counters);
+        if has_all && !awaits_backup && !raises_counters && writable == groups.len().max(1) {
             return Ok(web::Json(created));
         }
         // The other members may need minutes to receive and to load the backup.
+        let mut statuses = survey.evidence.values().flat_map(|it| it.groups.values());
         let is_copying: bool = created.is_new
             && request.restore.is_some()
-            && groups.values().next().is_some_and(|main| main.leader.is_some() && !main.is_writable);
+            && groups
+                .values()
+                .next()
+                .is_some_and(|it| it.leader.is_some() && (raises_counters || !it.is_writable))
+            && statuses.all(|it| it.replication_error.is_none());
         if let Some((node, founding)) = offer.take_if(|_| awaits_backup) {
             nodes.found(&shared, node, founding).await?;
             last_progress = Instant::now();
@@ -85,7 +94,10 @@ pub(crate) async fn create(shared: web::Data<Shared>, body: Bytes) -> Answer<Cre
         }
         if last_progress.elapsed() >= shared.process.change_timeout() {
             let kind: ErrorKind = if created.is_new { ErrorKind::Unknown } else { ErrorKind::Conflict };
-            let message = "the cluster exists, but accepts no writes; `raftctl health` says why";
+            let problems =
+                survey.overview().health.problems.into_iter().map(|it| format!("\n* {}", it.message));
+            let message: String =
+                format!("the cluster exists, but accepts no writes{}", String::from_iter(problems));
             return Err(ApiError::new(kind, message).into());
         }
         sleep(CHECK_EVERY).await;
@@ -148,7 +160,6 @@ impl Nodes {
         let full_members = members.nodes().filter(|node| !members.is_witness(*node));
         let founder = full_members.min_by_key(|node| Reverse(members.priority(*node)));
         let founder: NodeId = founder.ok_or_else(|| refuse("`members` has only witnesses"))?;
-        self.check_consent(request, self.chosen(founder)?)?;
         Ok((founder, members))
     }
 
@@ -190,35 +201,25 @@ impl Nodes {
         }
     }
 
-    /// The consent names a backup that the next cluster soon outdates, so it is harmless in a script.
-    fn check_consent(&self, request: &Creation, chosen: Option<&Chosen>) -> Result<(), ApiError> {
-        let mut found: Vec<LastSaved> = Vec::new();
-        for (node, candidacy) in self.candidacies() {
-            found.extend(candidacy.last_saved.clone().map_err(|it| refuse(format!("node {node} {it}")))?);
+    /// Each node may have a directory of its own.
+    async fn check_consent(
+        &self,
+        shared: &Shared,
+        request: &Creation,
+        founder: NodeId,
+    ) -> Result<(), ApiError> {
+        let (chosen, addresses) = (self.chosen(founder)?, self.members.addresses());
+        let ask = async |node: NodeId| match addresses.get(&node).filter(|_| node != self.own) {
+            Some(address) => {
+                (node, rpc::ask(shared, node, address, Question::Histories, FOUNDING_TIMEOUT).await)
+            }
+            None => (node, shared.process.histories().await),
+        };
+        let mut all = Overview::default();
+        for (node, found) in join_all(self.candidacies().map(|(node, _)| ask(node))).await {
+            all.add(Some(node), found?);
         }
-        let Some(last) = found.into_iter().reduce(LastSaved::or_later) else { return Ok(()) };
-        let named: Option<&str> = request.despite.as_deref().and_then(|it| it.rsplit('/').next());
-        if named == Some(&last.name) || chosen.is_some_and(|chosen| last.is_covered_by(chosen)) {
-            return Ok(());
-        }
-        let name: &str = &last.name;
-        let archive: String = last.archived_command().map_or(String::new(), |index| {
-            format!(
-                "; the log archive has commands that no backup has, up to entry {index}; to keep them, run \
-                 your program with `replay BACKUP_TO --out FILE`, and pass --restore FILE"
-            )
-        });
-        Err(refuse(match chosen {
-            None => format!(
-                "`backup_to` has backups of an earlier cluster, so check that the nodes use the right data \
-                 directories; to continue from the last-saved backup, pass --restore {name}; to begin \
-                 without its data, pass --despite {name}{archive}"
-            ),
-            Some(_) => format!(
-                "`backup_to` may have a later state than this backup; the last-saved backup is {name}; to \
-                 restore the chosen one anyway, also pass --despite {name}{archive}"
-            ),
-        }))
+        all.check_consent(request.restore.as_deref().zip(chosen), request.despite.as_deref()).map_err(refuse)
     }
 
     /// Checks that the existing cluster has begun with the requested backup. Returns a node that can read it.

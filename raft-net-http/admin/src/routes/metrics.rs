@@ -359,7 +359,7 @@ pub const METRICS: &[Metric] = &[
     .combined(Combined::Shared),
     Metric::gauge(
         "raft_archive_start_timestamp_seconds",
-        "The time of the oldest backup from which the log archive has no gap, in seconds since 1970",
+        "The earliest time from which the log archive has no gap, in seconds since 1970",
         |node| node.of_archive(|archive| archive.start_seconds),
     )
     .combined(Combined::Shared),

@@ -3,13 +3,16 @@
 use std::{fs, path::PathBuf, sync::Arc, time::Duration};
 
 use raft_actor::{
-    internal::has_history,
+    internal::{
+        backups::{Chosen, Overview},
+        has_history,
+    },
     membership::Membership,
     node::AnyNode,
     types::{LogId, NodeId},
 };
 use raft_actor_protocol::{ApiError, error::ErrorKind};
-use raft_net_http::internal::{Chosen, InitSettings, LastSaved};
+use raft_net_http::internal::InitSettings;
 use serde::{Deserialize, Serialize};
 use tokio::{
     task::spawn_blocking,
@@ -31,8 +34,6 @@ pub(crate) struct Candidacy {
     pub(crate) incarnation: u64,
     /// The end of its log and its genesis, unless it is empty.
     pub(crate) history: Option<(LogId, u64)>,
-    /// Only an empty node looks for it.
-    pub(crate) last_saved: Result<Option<LastSaved>, String>,
     pub(crate) chosen: Option<Result<Chosen, String>>,
 }
 
@@ -59,11 +60,16 @@ impl Process {
             refused_by: status.refused_by,
             incarnation: status.incarnation,
             history,
-            last_saved: if history.is_none() { settings.last_saved() } else { Ok(None) },
             chosen: backup.map(|backup| settings.read(&backup)),
             members: settings.members,
         });
         read.await.map_err(|error| self.refusal(&error.to_string()))
+    }
+
+    /// Reads `backup_to`, for as long as that responds.
+    pub(crate) async fn histories(&self) -> Result<Overview, ApiError> {
+        let histories = self.founder()?.1.histories(self.change_timeout()).await;
+        histories.map_err(|error| ApiError::new(ErrorKind::Conflict, format!("node {} {error}", self.id())))
     }
 
     /// Returns whether this call has founded the cluster. With shards, it lasts until they have their data.

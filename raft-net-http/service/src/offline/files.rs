@@ -30,19 +30,31 @@ impl Progress {
     }
 
     pub(crate) fn show(&mut self, done: u64, total: u64) {
+        self.show_step(self.verb, done, total.max(1));
+    }
+
+    /// A total of 0 is unknown.
+    pub(crate) fn show_step(&mut self, verb: &str, done: u64, total: u64) {
         if self.next.is_some_and(|next| next <= Instant::now()) {
             (self.next, self.is_shown) = (Some(Instant::now() + PROGRESS_EVERY), true);
-            let percent = u128::from(done.min(total)) * 100 / u128::from(total.max(1));
-            let _ = write!(io::stderr(), "\r{}: {percent}%", self.verb);
+            let _ = match (u128::from(done.min(total)) * 100).checked_div(total.into()) {
+                Some(percent) => write!(io::stderr(), "\r{verb}: {percent}%\x1b[K"),
+                None => write!(io::stderr(), "\r{verb}: {done}\x1b[K"),
+            };
+        }
+    }
+
+    pub(crate) fn end(&mut self) {
+        self.next = None;
+        if std::mem::take(&mut self.is_shown) {
+            let _ = write!(io::stderr(), "\r\x1b[K");
         }
     }
 }
 
 impl Drop for Progress {
     fn drop(&mut self) {
-        if self.is_shown {
-            let _ = write!(io::stderr(), "\r\x1b[K");
-        }
+        self.end();
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod archive;
 mod comparison;
+mod time;
 
 use std::{
     collections::BTreeSet,
@@ -13,18 +14,21 @@ use raft_actor::{
     ClusterId, GroupId, LogId, LogIndex, Membership, NodeId, StateMachineError,
     entry::{Entry, LogState, Payload, SnapshotMeta},
     internal::{
+        backups::{quoted, shown_time},
         build_id,
         offline::{
-            ReplayFailure, Replayed, Replayer, Token, Tokens, contains_skipped, kept_snapshot, without_mark,
+            ReplayFailure, Replayed, Replayer, SKIPPED_LATER, Token, Tokens, contains_skipped, kept_snapshot,
+            without_mark,
         },
     },
     shards::MAP_GROUP,
 };
-use raft_net_http::internal::{Archive, parse_time};
+use raft_net_http::internal::backup_files;
 use raft_storage_file::internal::{StoppedGroup, open_stopped, store_database};
 use tokio::runtime;
 
-use self::comparison::Comparison;
+pub(super) use self::archive::Refused;
+use self::{comparison::Comparison, time::parse_time};
 use super::{
     Result,
     backups::{self, Content, Head, Source, saved},
@@ -37,9 +41,7 @@ use crate::form;
 
 const READ_BYTES: u64 = 1 << 20;
 
-const SKIPPED_LATER: &str = "contains a command that an operator has skipped since";
-
-#[derive(clap::Args)]
+#[derive(Clone, clap::Args)]
 pub(super) struct Options {
     /// A copy of the data directory of a node, or the value of `backup_to`. For a backup, only checks that
     /// this build can read it
@@ -76,9 +78,10 @@ pub(super) fn run(mut program: Program, options: &Options, out: &mut dyn Write) 
     if options.accept_build.as_ref().is_some_and(|it| !it.eq_ignore_ascii_case(&build_id())) {
         return Err(format!("--accept-build names another build than this one, {}", build_id()).into());
     }
-    let is_archive: bool = Archive::is_at(&options.source);
+    let files = backup_files(&options.source)?;
+    let is_archive: bool = files.is_some();
     let has_range = options.from.is_some() || options.until.is_some() || options.out.is_some();
-    if !is_archive && options.until_time.is_some() {
+    if !is_archive && options.until_time.is_some() && options.source.exists() {
         return Err(
             "only the log archive has times; name `backup_to` first, or pass an index with --until".into()
         );
@@ -98,7 +101,10 @@ pub(super) fn run(mut program: Program, options: &Options, out: &mut dyn Write) 
         options.against.as_deref().map(|it| Comparison::read(it, program.output_hash)).transpose()?;
     let lines = Lines { sorts: true, ..Lines::new(out, false) };
     let mut replay = Replay { options, form, version, output: None, lines, comparison, commands: 0, data };
-    let summary: String = if is_archive { replay.archive()? } else { replay.directory(has_range)? };
+    let summary: String = match files {
+        Some(files) => replay.archive(files)?,
+        None => replay.directory(has_range)?,
+    };
     match replay.comparison {
         Some(comparison) => Ok(format!("{summary}\n{}", comparison.verdict()?)),
         None => Ok(summary),
@@ -112,6 +118,26 @@ fn check_backup(program: &mut Program, input: &Input) -> Result<()> {
         #[cfg(feature = "redb")]
         Data::Store(dump) => dump.check(part.state),
     })
+}
+
+impl Options {
+    /// Returns the command with these options, without the name of the program.
+    fn command(&self) -> String {
+        let path = |path: &Option<PathBuf>| path.as_ref().map(|it| it.display().to_string());
+        let values: [(&str, Option<String>); 6] = [
+            ("from", path(&self.from)),
+            ("until", self.until.map(|it| it.to_string())),
+            ("until-time", self.until_time.map(shown_time)),
+            ("out", path(&self.out)),
+            ("accept-build", self.accept_build.clone()),
+            ("against", path(&self.against)),
+        ];
+        let values = values.into_iter().filter_map(|(name, it)| Some(format!(" --{name} {}", quoted(&it?))));
+        let switches = [(self.other_build, " --other-build"), (self.new_version, " --new-version")];
+        let rest: String =
+            values.chain(switches.iter().filter(|it| it.0).map(|it| it.1.to_owned())).collect();
+        format!("`replay {}{rest}`", quoted(&self.source.display().to_string()))
+    }
 }
 
 struct Replay<'a> {
@@ -330,7 +356,8 @@ impl Replay<'_> {
             Vec::from_iter(others).join(", ")
         );
         if self.output.is_some() && !self.options.other_build && self.options.accept_build.is_none() {
-            return Err(format!("{problem}; if it has the same rules, add --other-build").into());
+            let command: String = Options { other_build: true, ..self.options.clone() }.command();
+            return Err(Refused(format!("{problem}\n* if it has the same rules: {command}")).into());
         }
         Ok(self.comparison.is_none().then_some(problem))
     }
@@ -497,7 +524,7 @@ fn command_value(command: &[u8]) -> Vec<u8> {
         .map_or_else(|| pack(&actix_web::web::Bytes::copy_from_slice(command)), <[u8]>::to_vec)
 }
 
-fn explain(ReplayFailure { id, command, reason }: ReplayFailure<'_>) -> String {
+fn explain(ReplayFailure { id, command, reason, .. }: ReplayFailure<'_>) -> String {
     match command {
         Some(command) => {
             format!("the command at index {}, {}, fails: {reason}", id.index, shown(&command_value(command)))

@@ -11,11 +11,11 @@ use crate::{
             Consensus,
             housekeeping::{DigestsRequest, DigestsResponse},
         },
-        messages::{LastSnapshot, ToApplier, ToLogStore},
+        messages::{LastSnapshot, ToApplier},
     },
     extensions::Extensions,
     message::Message,
-    runtime::{Affinity, SharedRuntime, mailbox::Addr, timeout},
+    runtime::{SharedRuntime, timeout},
     status::{Comparison, StateDigest},
     types::{NodeId, Time},
 };
@@ -61,22 +61,18 @@ impl Consensus {
     }
 
     /// Called when the core has stopped, so the node neither leads nor receives entries during the snapshot.
-    pub(crate) fn order_last_snapshot(&mut self, runtime: &SharedRuntime, now: Time) {
+    /// Returns a future that ends with the snapshot, or at the timeout.
+    pub(super) fn order_last_snapshot(
+        &mut self,
+        runtime: SharedRuntime,
+        now: Time,
+    ) -> Option<impl Future<Output = ()> + use<>> {
         let until: Time = self.shutdown.began.after(self.config.shutdown_timeout);
         let is_clean: bool = self.shutdown.state.failure().is_none() && now < until;
-        let Some(keeps) = self.raft.last_snapshot_keeps().filter(|_| is_clean && !self.has_diverged()) else {
-            return;
-        };
+        let keeps: u64 = self.raft.last_snapshot_keeps().filter(|_| is_clean && !self.has_diverged())?;
         let (_in_progress, ended) = oneshot::channel();
         let slots = self.snapshot_share.as_ref().map(|share| share.limits.writes.clone());
         self.actors.applier.send(ToApplier::LastSnapshot(LastSnapshot { keeps, until, slots, _in_progress }));
-        // The task stops the log store in place of `Actors`.
-        let (log_store, clock) =
-            (std::mem::replace(&mut self.actors.log_store, Addr::new(0)), runtime.clone());
-        let close = async move {
-            timeout(&*clock, until.since(now), ended).await;
-            log_store.send(ToLogStore::Stop);
-        };
-        runtime.spawn("last snapshot", Affinity::Any, Box::pin(close));
+        Some(async move { drop(timeout(&*runtime, until.since(now), ended).await) })
     }
 }

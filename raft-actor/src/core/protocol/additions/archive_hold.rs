@@ -5,6 +5,7 @@
 
 use super::state::Protocol;
 use crate::{
+    entry::TermMap,
     membership::Membership,
     types::{LogId, LogIndex},
 };
@@ -21,14 +22,25 @@ pub(super) struct ArchiveHold {
     is_measured: bool,
 }
 
-/// The applied entries that a node can archive next.
+/// The applied entries that a node can archive.
+#[derive(Clone)]
 pub(crate) struct Unarchived {
-    pub(crate) previous: LogId,
+    terms: TermMap,
     pub(crate) last: LogIndex,
-    /// A membership for each decision to skip one of these entries, or an earlier one.
-    pub(crate) skips: Vec<Membership>,
+    /// The newest membership.
+    pub(crate) members: Membership,
+    /// The index of each decision to skip a command, and a membership with it.
+    pub(crate) skips: Vec<(LogIndex, Membership)>,
     /// Whether log compaction waits for the archive.
     pub(crate) is_awaited: bool,
+}
+
+impl Unarchived {
+    /// Returns the entry `after`, or a later one if the log has been compacted. `None` unless it is applied.
+    pub(crate) fn previous(&self, after: LogIndex) -> Option<LogId> {
+        let index: LogIndex = after.max(self.terms.purged().index);
+        Some(LogId::new(self.terms.term_at(index)?, index)).filter(|_| index <= self.last)
+    }
 }
 
 impl Protocol {
@@ -80,16 +92,21 @@ impl Protocol {
         }
     }
 
-    /// If the log lacks the entry after `after`, the result begins later. A restored or recovered cluster has
-    /// nothing to archive until it has raised its counters, because no entry records that.
-    pub(crate) fn unarchived(&self, after: LogIndex) -> Option<Unarchived> {
-        let last: LogIndex = self.applied_index.min(self.log.flushed());
-        let previous: LogIndex = after.max(self.log.purged().index);
-        let skips = self.rebuild_sources().1.into_iter().filter(|decision| decision.at > previous);
-        (self.skip.is_none() && previous <= last).then(|| Unarchived {
-            previous: self.log_id_at(previous),
-            last,
-            skips: skips.map(|decision| self.membership().clone().with_decision(Some(&decision))).collect(),
+    /// A restored or recovered cluster has nothing to archive until it has raised its counters, because no
+    /// entry records that. After a stop, the applier still finishes and acknowledges the entries that it has.
+    pub(crate) fn unarchived(&self, has_stopped: bool) -> Option<Unarchived> {
+        let may_fail: bool = self.is_applying_first() || self.halt().is_some() || self.failures.is_rebuilding;
+        let members: &Membership = self.membership();
+        let skips = self.rebuild_sources().1.into_iter();
+        self.skip.is_none().then(|| Unarchived {
+            terms: self.log.terms().clone(),
+            last: match has_stopped {
+                true if !self.is_log_full() && may_fail => self.applied_index,
+                true if !self.is_log_full() => self.dispatched_index,
+                _ => self.applied_index.min(self.log.flushed()),
+            },
+            members: members.clone(),
+            skips: skips.map(|it| (it.at, members.clone().with_decision(Some(&it)))).collect(),
             is_awaited: self.held().1 > 0,
         })
     }

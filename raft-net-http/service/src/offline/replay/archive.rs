@@ -1,16 +1,23 @@
 //! Replays the log archive in `backup_to`.
 
-use std::io;
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+    time::SystemTime,
+};
 
 use raft_actor::{
-    ClusterId, LogIndex,
-    backup::{BackupReader, Header},
+    LogIndex, StateMachineError,
     entry::Payload,
-    internal::offline::{Replayer, contains_skipped},
+    internal::{
+        backups::{Archive, Check, Files, Name, Origin, Playback, Refusal, Target, Way},
+        build_id,
+    },
 };
-use raft_net_http::internal::{Archive, Heads, Start};
+use tokio::runtime;
 
-use super::{Replay, SKIPPED_LATER, explain};
+use super::{Options, Replay, explain};
 use crate::offline::{
     Result,
     backups::{self, Content, check_form, saved},
@@ -20,39 +27,103 @@ use crate::offline::{
     program::{Form, check_version},
 };
 
+/// How many warnings follow an error.
+const WARNINGS_MAX: usize = 3;
+
+/// An error with several lines.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Refused(pub(super) String);
+
+impl Options {
+    fn target(&self) -> Target {
+        self.until_time.map(Target::Time).or(self.until.map(Target::Until)).unwrap_or(Target::End)
+    }
+
+    /// Adds a whole command to each way.
+    fn refuse(&self, Refusal { reason, ways }: Refusal) -> StateMachineError {
+        let line = |Way { purpose, from, target }: Way| {
+            let (until, until_time) = match target.unwrap_or(self.target()) {
+                Target::End => (None, None),
+                Target::Until(index) => (Some(index), None),
+                Target::Time(time_ms) => (None, Some(time_ms)),
+            };
+            let from: Option<PathBuf> = from.map(PathBuf::from).or(self.from.clone());
+            format!("\n* {purpose}: {}", Options { from, until, until_time, ..self.clone() }.command())
+        };
+        Refused(reason + &String::from_iter(ways.into_iter().map(line))).into()
+    }
+}
+
+/// `from` is the name of a scheduled backup, its URL, or a file.
+fn origin(from: &Path) -> Origin {
+    let name: Option<Name> = from.file_name().and_then(|name| Name::parse(&name.to_string_lossy()));
+    name.filter(|_| !from.is_file()).map_or_else(|| Origin::File(from.to_owned()), Origin::Scheduled)
+}
+
 impl Replay<'_> {
-    pub(super) fn archive(&mut self) -> Result<String> {
+    pub(super) fn archive(&mut self, files: Files) -> Result<String> {
         if self.form == Form::Shards {
             return Err(
                 "shards have no log archive, because each group has its own indexes; restore a backup".into(),
             );
         }
-        self.output = self.options.out.as_deref().map(Output::create).transpose()?;
-        let mut archive = Archive::open(&self.options.source, self.options.from.as_deref())?;
-        let result: Result<String> = self.use_archive(&mut archive);
+        let (options, lists) = (self.options, self.options.out.is_none());
+        self.output = options.out.as_deref().map(Output::create).transpose()?;
+        let progress = Arc::new(Mutex::new(Progress::new("", true)));
+        let (shown, shows_lines) = (progress.clone(), lists && !is_output_redirected());
+        let files: Files = files.reporting(move |verb, done, total| {
+            let mut progress = shown.lock().unwrap_or_else(PoisonError::into_inner);
+            if shows_lines && verb == "replaying" {
+                progress.end()
+            } else {
+                progress.show_step(verb, done, total)
+            }
+        });
+        let (runtime, now) =
+            (runtime::Builder::new_current_thread().build()?, SystemTime::UNIX_EPOCH.elapsed()?);
+        let opened = Archive::open(files, options.from.as_deref().map(origin), lists, now.as_secs());
+        let mut archive: Archive = runtime.block_on(opened).map_err(|it| options.refuse(it))?;
+        let result: Result<String> = runtime.block_on(self.use_archive(&mut archive));
+        progress.lock().unwrap_or_else(PoisonError::into_inner).end();
         let warnings = archive.warnings.iter();
         match result {
             Ok(summary) => Ok(String::from_iter(warnings.map(|it| format!("warning: {it}\n"))) + &summary),
             // An error of standard output keeps its kind.
             Err(error) if error.is::<io::Error>() => Err(error),
             Err(error) => {
-                Err(warnings.take(3).fold(error.to_string(), |text, it| format!("{text}; {it}")).into())
+                let text: String = error.to_string();
+                let text: String = if error.is::<Refused>() { text } else { text.replace('\n', r"\n") };
+                let news = warnings.filter(|it| !text.contains(*it)).take(WARNINGS_MAX);
+                Err(Refused(news.fold(text.clone(), |all, it| format!("{all}\nwarning: {it}"))).into())
             }
         }
     }
 
-    fn use_archive(&mut self, archive: &mut Archive) -> Result<String> {
-        let (last, choice) = self.choose_last(archive)?;
-        let (start, heads) = self.choose_start(archive, last)?;
-        let mut replayer: Replayer = self.replayer(false)?;
-        let restored = self.restore_start(archive, &start, &mut replayer);
-        let cluster: ClusterId = restored.map_err(|error| format!("cannot read {}: {error}", start.name))?;
-        heads.skips.iter().for_each(|skip| replayer.follow(skip));
-        self.apply_archive(archive, &heads, &mut replayer, last)?;
-        archive.warnings.extend(self.check_builds(&replayer, &heads.builds)?);
-        let summary = format!("{choice}\napplied {} commands after {}", self.commands, start.name);
+    async fn use_archive(&mut self, archive: &mut Archive) -> Result<String> {
+        let (options, form, version) = (self.options, self.form, self.version);
+        let (last, choice) = archive.choose(options.target()).await.map_err(|it| options.refuse(it))?;
+        let check: Check = Arc::new(move |header, state| {
+            let checked =
+                check_form(state, form).and(check_version(header.snapshot.membership.version(), version));
+            checked.map_err(|error| error.to_string())
+        });
+        let begun = archive.begin(self.replayer(false)?, last, &check).await;
+        let mut playback: Playback = begun.map_err(|it| options.refuse(it))?;
+        let origin: Origin = playback.origin.clone();
+        while let Some(index) = self.apply_archive(archive, &mut playback).await? {
+            playback =
+                archive.begin(playback.replayer, last, &check).await.map_err(|it| options.refuse(it))?;
+            archive.warnings.push(format!(
+                "an earlier build has given entry {index} another result, so the list continues after {}",
+                playback.origin
+            ));
+        }
+        archive.warnings.extend(self.check_builds(&playback.replayer, playback.builds())?);
+        let Playback { mut replayer, cluster, .. } = playback;
+        let summary = format!("{choice}\napplied {} commands after {origin}", self.commands);
         let view = replayer.snapshot()?;
-        if let (Some(output), Some(path)) = (self.output.take(), &self.options.out) {
+        if let (Some(output), Some(path)) = (self.output.take(), &options.out) {
             let (head, members) =
                 (self.head(cluster, replayer.contained())?, replayer.contained().membership.clone());
             let content = Content::Single(view.ok_or("the state machine has no snapshots")?);
@@ -64,83 +135,37 @@ impl Replay<'_> {
         self.print_digest(None, &mut replayer).map(|()| summary)
     }
 
-    /// Returns the last entry to apply, and a sentence that names it.
-    fn choose_last(&self, archive: &mut Archive) -> Result<(LogIndex, String)> {
-        let end: LogIndex = archive.end;
-        match (self.options.until_time, self.options.until.map(|until| LogIndex(until.saturating_sub(1)))) {
-            (Some(time), _) => Ok(archive.find(time)?),
-            (None, Some(last)) if last > end => {
-                Err(format!("--until must be at most {}, because the archive ends there", end.next()).into())
-            }
-            (None, Some(last)) => Ok((last, format!("chose entry {last}"))),
-            (None, None) => {
-                let time = archive
-                    .heads(end, end)
-                    .time_of(end)
-                    .map_or(String::new(), |it| format!(", from about {it}"));
-                let hint = "running nodes add later entries within `archive_interval`";
-                Ok((end, format!("chose entry {end}, the last one in the archive{time}\n{hint}")))
-            }
-        }
-    }
-
-    fn choose_start(&self, archive: &mut Archive, last: LogIndex) -> Result<(Start, Heads)> {
-        loop {
-            // A list shows all that it can. A backup needs only the shortest way.
-            let start: Start = archive.start_for(last, self.output.is_none())?;
-            let heads: Heads = archive.heads(start.index, last);
-            let backup =
-                archive.open_backup(&start).and_then(BackupReader::new).map(|it| it.header().clone());
-            if !backup.is_ok_and(|it| heads.skips.iter().any(|skip| contains_skipped(&it.snapshot, skip))) {
-                return Ok((start, heads));
-            }
-            archive.ignore_backup(&start, SKIPPED_LATER);
-        }
-    }
-
-    fn restore_start(&self, archive: &Archive, start: &Start, replayer: &mut Replayer) -> Result<ClusterId> {
-        let open = || archive.open_backup(start).and_then(BackupReader::new);
-        let mut reader = open()?;
-        let Header { cluster_id, snapshot, .. } = reader.header().clone();
-        check_form(&mut open()?, self.form)?;
-        check_version(snapshot.membership.version(), self.version)?;
-        let advice = |error: String| format!("{error}; to begin with another backup, name it with --from");
-        replayer.restore(&snapshot, &mut reader).map_err(advice)?;
-        Ok(cluster_id)
-    }
-
-    fn apply_archive(
+    /// Returns an entry whose result this build has changed, if the nodes have run it, and a later backup
+    /// contains that entry.
+    async fn apply_archive(
         &mut self,
         archive: &mut Archive,
-        heads: &Heads,
-        replayer: &mut Replayer,
-        last: LogIndex,
-    ) -> Result<()> {
-        let lists: bool = self.output.is_none();
-        let mut progress = Progress::new("replaying", !lists || is_output_redirected());
-        let first: LogIndex = replayer.contained().last.index;
-        let version: u32 = self.prepare(replayer);
-        while replayer.contained().last.index < last {
-            progress.show(replayer.contained().last.index.0 - first.0, last.0 - first.0);
-            let (entries, mut applied) =
-                (archive.entries_after(replayer.contained(), last, heads)?, Vec::new());
+        playback: &mut Playback,
+    ) -> Result<Option<LogIndex>> {
+        let (lists, version) = (self.output.is_none(), self.prepare(&mut playback.replayer));
+        while let Some(entries) =
+            archive.next_entries(playback).await.map_err(|it| self.options.refuse(it))?
+        {
             for entry in &entries {
                 if let Payload::Membership(members) = &entry.payload {
                     check_version(members.version(), self.version)?;
                 }
             }
-            replayer.look_ahead(&entries);
-            while let Some(later) = replayer.awaits_receipt(&entries).and_then(|it| archive.peek_after(it)) {
-                replayer.look_ahead(later);
-            }
-            let result = replayer.apply(&entries, version, &mut |command| applied.push(command));
+            let mut applied = Vec::new();
+            let result = playback.replayer.apply(&entries, version, &mut |command| applied.push(command));
             self.commands += applied.len() as u64;
             for command in applied.into_iter().filter(|_| lists) {
-                self.print(None, Some(&pack(&heads.time_of(command.id.index))), command)?;
+                self.print(None, Some(&pack(&playback.time_of(command.id.index))), command)?;
             }
-            result.map_err(explain)?;
-            self.check_builds(replayer, &heads.builds)?;
+            if let Err(failure) = result {
+                let is_released: bool = failure.differs && playback.builds().contains(&build_id());
+                return match is_released && archive.begins_after(failure.id.index, playback) {
+                    true => Ok(Some(failure.id.index)),
+                    false => Err(explain(failure).into()),
+                };
+            }
+            self.check_builds(&playback.replayer, playback.builds())?;
         }
-        Ok(())
+        Ok(None)
     }
 }

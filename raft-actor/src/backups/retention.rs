@@ -7,15 +7,14 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use raft_actor::{
+
+use super::name::Name;
+use crate::{
+    runtime::{Runtime, timeout},
     status::{Evidence, Status},
     transport::Transport,
     types::NodeId,
 };
-use raft_actor_protocol::parse_duration;
-use tokio::time::timeout;
-
-use super::name::Name;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -29,9 +28,9 @@ pub(super) struct Retention {
 impl Retention {
     /// Returns `None` for a node that saves no backups.
     fn of(evidence: &Evidence) -> Option<Retention> {
-        let interval: Duration = parse_duration(evidence.settings.get("backup_interval")?).ok()?;
+        let seconds: u64 = evidence.settings.get("backup_interval")?.strip_suffix('s')?.parse().ok()?;
         let keep: u64 = evidence.settings.get("backup_keep")?.parse().ok()?;
-        Some(Retention { interval_seconds: interval.as_secs().max(1), keep })
+        Some(Retention { interval_seconds: seconds.max(1), keep })
     }
 
     /// Returns how many of the backups stay. It counts intervals instead of files, so nodes that save at the
@@ -56,15 +55,21 @@ pub(super) struct Others {
 impl Others {
     /// Returns `false` if the node should delete nothing yet, because no member has responded to its first
     /// request. Later requests can't block deletions, because some transports never reach the admin routes.
-    pub(super) async fn ask(&mut self, own: &Status, transport: &dyn Transport) -> bool {
+    pub(super) async fn ask(
+        &mut self,
+        own: &Status,
+        transport: &dyn Transport,
+        runtime: &dyn Runtime,
+    ) -> bool {
         let mut peers: BTreeMap<NodeId, String> = own.membership.addresses();
         peers.remove(&own.id);
         self.known.retain(|node, _| peers.contains_key(node));
-        let ask = async |(node, address): (&NodeId, &String)| {
-            let address: &String = own.addresses.get(node).unwrap_or(address);
-            Some((*node, timeout(RESPONSE_TIMEOUT, transport.evidence(*node, address)).await.ok()?.ok()?))
+        let ask = |(node, address): (NodeId, String)| async move {
+            let address: &String = own.addresses.get(&node).unwrap_or(&address);
+            Some((node, timeout(runtime, RESPONSE_TIMEOUT, transport.evidence(node, address)).await?.ok()?))
         };
-        let responses = Vec::from_iter(join_all(peers.iter().map(ask)).await.into_iter().flatten());
+        let requests = Vec::from_iter(peers.clone().into_iter().map(ask));
+        let responses = Vec::from_iter(join_all(requests).await.into_iter().flatten());
         for (node, evidence) in &responses {
             self.known.remove(node);
             self.known.extend(Retention::of(evidence).map(|retention| (*node, retention)));

@@ -2,15 +2,47 @@
 
 use std::fmt;
 
-use raft_actor::types::{ClusterId, LogIndex, NodeId};
+use serde::{Deserialize, Serialize};
 use time::{Date, Month, OffsetDateTime};
 
+use crate::types::{ClusterId, LogIndex, NodeId};
+
+/// The directory of the log archive in `backup_to`. Releases before 0.1.6 ignore it.
+pub const ARCHIVE: &str = "archive";
+
 /// Every name begins with this.
-pub(super) const PREFIX: &str = "cluster";
+const PREFIX: &str = "cluster";
+
+/// Returns what the names of one cluster, or of all, begin with.
+pub(super) fn prefix(cluster: Option<ClusterId>) -> String {
+    cluster.map_or(PREFIX.to_owned(), |cluster| format!("{PREFIX}{}-", cluster.0))
+}
+
+fn date(seconds: u64) -> OffsetDateTime {
+    OffsetDateTime::from_unix_timestamp(seconds as i64).unwrap_or(OffsetDateTime::UNIX_EPOCH)
+}
+
+/// Formats milliseconds since 1970 as in RFC 3339.
+pub fn shown_time(time_ms: u64) -> String {
+    format!("{}.{:03}Z", shown_seconds(time_ms / 1000).trim_end_matches('Z'), time_ms % 1000)
+}
+
+/// Does the same for seconds.
+pub fn shown_seconds(seconds: u64) -> String {
+    let (day, (hour, minute, second)) = (date(seconds).date(), date(seconds).to_hms());
+    format!("{day}T{hour:02}:{minute:02}:{second:02}Z")
+}
+
+/// Formats seconds since 1970 as in a name.
+pub(super) fn dated(seconds: u64) -> String {
+    let ((year, month, day), (hour, minute, second)) =
+        (date(seconds).to_calendar_date(), date(seconds).to_hms());
+    format!("{year:04}{:02}{day:02}T{hour:02}{minute:02}{second:02}Z", u8::from(month))
+}
 
 /// The names of a cluster sort by date, also as text. Two nodes never choose the same one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Name {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Name {
     pub(crate) cluster: ClusterId,
     /// When the backup began, in seconds since 1970.
     pub(crate) seconds: u64,
@@ -20,7 +52,7 @@ pub(crate) struct Name {
 
 impl Name {
     /// Returns `None` unless a node would write exactly this text.
-    pub(crate) fn parse(text: &str) -> Option<Name> {
+    pub fn parse(text: &str) -> Option<Name> {
         let (cluster, rest) = text.strip_prefix(PREFIX)?.strip_suffix(".backup")?.split_once('-')?;
         let (date, rest) = rest.split_once("-index")?;
         let (index, node) = rest.split_once("-node")?;
@@ -40,11 +72,8 @@ impl Name {
 
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let time = OffsetDateTime::from_unix_timestamp(self.seconds as i64);
-        let time: OffsetDateTime = time.unwrap_or(OffsetDateTime::UNIX_EPOCH);
-        let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.to_hms());
-        write!(f, "{PREFIX}{}-{year:04}{:02}{day:02}", self.cluster.0, u8::from(month))?;
-        write!(f, "T{hour:02}{minute:02}{second:02}Z-index{}-node{}.backup", self.index.0, self.node.0)
+        let Name { cluster, seconds, index, node } = self;
+        write!(f, "{PREFIX}{}-{}-index{}-node{}.backup", cluster.0, dated(*seconds), index.0, node.0)
     }
 }
 

@@ -1,11 +1,15 @@
 //! Relates entries to the time of day, which the log itself does not record.
 
-use raft_actor::types::LogIndex;
 use serde::{Deserialize, Serialize};
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
-/// How far apart two marks with commands between them may be, and how much clocks may differ.
-const TOLERANCE_MS: u64 = 3000;
+use super::watch::READ_TIMEOUT;
+use crate::types::LogIndex;
+
+/// How much clocks may differ, and how old a write may be that a replay to a time omits.
+pub(crate) const TOLERANCE_MS: u64 = 3000;
+
+/// How long after its last time a mark stands for the end of the log. Its read has begun before that time.
+const VALID_MS: u64 = TOLERANCE_MS - READ_TIMEOUT.as_millis() as u64;
 
 /// Linearizable reads have found the log ending at `index` from one time to another, in milliseconds since
 /// 1970.
@@ -22,24 +26,38 @@ pub(super) struct Timeline {
     /// For each mark, the latest time up to it, and the earliest time from it on.
     latest: Vec<u64>,
     earliest: Vec<u64>,
+    /// For each mark, the time from which all nodes that have it agree.
+    agreed: Vec<u64>,
 }
 
 /// Where the log ended at some time.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Moment {
     pub(super) mark: Mark,
-    /// Set if the next mark is much later. The result then holds only if no command precedes that one.
+    /// Some clock says that the entries up to this one precede the time, too.
+    pub(super) index_max: Option<LogIndex>,
+    /// Set if the mark is much earlier. The result then holds only if no command precedes this next one.
     pub(super) distant_next: Option<Mark>,
 }
 
+/// Why a time has no entry.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Undated {
+    /// The times begin at this one.
+    Before(u64),
+    /// The times end at this one, if there are any.
+    After(Option<u64>),
+    /// The times near this entry contradict each other.
+    Clocks(LogIndex),
+}
+
 impl Timeline {
-    pub(super) fn new(mut marks: Vec<Mark>) -> Timeline {
-        marks.sort_unstable();
-        marks.dedup_by(|later, kept| {
-            let is_same: bool = later.index == kept.index;
-            kept.to_ms = if is_same { kept.to_ms.max(later.to_ms) } else { kept.to_ms };
-            is_same
-        });
+    pub(super) fn new(mut all: Vec<Mark>) -> Timeline {
+        all.sort_unstable();
+        let same = || all.chunk_by(|one, other| one.index == other.index);
+        let to_ms = |marks: &[Mark]| marks.iter().map(|it| it.to_ms).max().unwrap_or_default();
+        let marks = Vec::from_iter(same().map(|marks| Mark { to_ms: to_ms(marks), ..marks[0] }));
+        let agreed = same().map(|marks| marks[marks.len() - 1].from_ms).collect();
         let running = |choose: fn(u64, u64) -> u64| {
             move |known: &mut Option<u64>, time: u64| Some(*known.insert(choose(known.unwrap_or(time), time)))
         };
@@ -47,7 +65,7 @@ impl Timeline {
         let mut earliest =
             Vec::from_iter(marks.iter().rev().map(|it| it.from_ms).scan(None, running(u64::min)));
         earliest.reverse();
-        Timeline { marks, latest, earliest }
+        Timeline { marks, latest, earliest, agreed }
     }
 
     /// Returns whether any mark is not later than this time, and whether any is not earlier.
@@ -59,31 +77,31 @@ impl Timeline {
     }
 
     /// Returns a mark that contains no entry from after `time_ms`.
-    pub(super) fn find(&self, time_ms: u64) -> Result<Moment, String> {
+    pub(super) fn find(&self, time_ms: u64) -> Result<Moment, Undated> {
         let place: usize = self.latest.partition_point(|latest| *latest < time_ms);
-        let Some(next) = self.marks.get(place).copied() else {
-            let end =
-                self.latest.last().map_or("has no times".to_owned(), |it| format!("ends at {}", shown(*it)));
-            return Err(format!(
-                "the archive {end}, and a node adds new entries within `archive_interval`; for its last \
-                 entry, omit --until-time"
-            ));
-        };
-        if self.earliest.get(place + 1).is_some_and(|it| it.saturating_add(TOLERANCE_MS) < time_ms) {
-            return Err(format!(
-                "a clock has jumped or the clocks disagree, because entries after {} have an earlier time; \
-                 pass an index with --until; if one node has had a wrong clock, you can instead move the \
-                 files with its number out of `archive`",
-                next.index
-            ));
+        let next: Mark = *self.marks.get(place).ok_or(Undated::After(self.latest.last().copied()))?;
+        let is_before = |one: u64, other: u64| one.saturating_add(TOLERANCE_MS) < other;
+        // One clock can date an entry long before the previous one. The others must then confirm it.
+        let is_doubtful = place.checked_sub(1).is_some_and(|it| is_before(next.from_ms, self.latest[it]));
+        let is_confirmed =
+            || !is_before(self.agreed[place], self.latest[place - 1]) && self.agreed[place] <= time_ms;
+        if self.earliest.get(place + 1).is_some_and(|it| is_before(*it, time_ms))
+            || (is_doubtful && !is_confirmed())
+        {
+            return Err(Undated::Clocks(next.index));
         }
-        if next.from_ms <= time_ms {
-            return Ok(Moment { mark: next, distant_next: None });
+        let near = self.marks[place..].iter().take_while(|it| !is_before(time_ms, it.from_ms));
+        let index_max: Option<LogIndex> = near.filter(|it| it.from_ms <= time_ms).map(|it| it.index).last();
+        if place == 0 && index_max.is_none() {
+            return Err(Undated::Before(next.from_ms));
         }
-        let begins =
-            || format!("the times in the archive begin at {}; choose a later one", shown(next.from_ms));
-        let mark: Mark = self.marks[place.checked_sub(1).ok_or_else(begins)?];
-        Ok(Moment { mark, distant_next: Some(next).filter(|it| it.from_ms - mark.to_ms > TOLERANCE_MS) })
+        match place.checked_sub(1).filter(|_| next.from_ms > time_ms).map(|it| self.marks[it]) {
+            None => Ok(Moment { mark: next, index_max, distant_next: None }),
+            Some(mark) => {
+                let distant_next: Option<Mark> = Some(next).filter(|_| time_ms - mark.to_ms > VALID_MS);
+                Ok(Moment { mark, index_max, distant_next })
+            }
+        }
     }
 
     /// Returns the last time that is known to precede an entry, so [`Timeline::find`] stops before the entry.
@@ -95,24 +113,6 @@ impl Timeline {
     }
 }
 
-/// Returns milliseconds since 1970. Without an offset, a time would depend on the machine.
-pub fn parse_time(text: &str) -> Result<u64, String> {
-    // ISO 8601 also allows a comma before the fraction, and `date -Ins` prints one.
-    let time = OffsetDateTime::parse(&text.trim().replace(',', "."), &Rfc3339).ok();
-    time.and_then(|time| u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok()).ok_or_else(|| {
-        "write a time with seconds and its offset from UTC, such as 2027-01-04T15:30:00+01:00 or \
-         2027-01-04T14:30:00Z"
-            .to_owned()
-    })
-}
-
-pub(super) fn shown(time_ms: u64) -> String {
-    let time =
-        OffsetDateTime::from_unix_timestamp((time_ms / 1000) as i64).unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    let (hour, minute, second) = time.to_hms();
-    format!("{}T{hour:02}:{minute:02}:{second:02}.{:03}Z", time.date(), time_ms % 1000)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -122,7 +122,7 @@ mod tests {
         Timeline::new(marks.iter().map(mark).collect())
     }
 
-    fn found(timeline: &Timeline, time_ms: u64) -> Result<(u64, bool), String> {
+    fn found(timeline: &Timeline, time_ms: u64) -> Result<(u64, bool), Undated> {
         timeline.find(time_ms).map(|it| (it.mark.index.0, it.distant_next.is_some()))
     }
 
@@ -137,10 +137,10 @@ mod tests {
             (20, 2 * hour, 2 * hour),
         ]);
         let results =
-            [1000, 1249, 1250, hour / 2, hour + 899, hour + 901].map(|it| found(&times, it).unwrap());
+            [1000, 1249, 1250, hour / 2, hour + 899, hour + 2901].map(|it| found(&times, it).unwrap());
         assert_eq!(results, [(5, false), (5, false), (9, false), (9, false), (9, false), (12, true)]);
-        assert!(found(&times, 999).unwrap_err().contains("begin at 1970-01-01T00:00:01.000Z"));
-        assert!(found(&times, 2 * hour + 1).unwrap_err().contains("ends at 1970-01-01T02:00:00.000Z"));
+        assert_eq!(found(&times, 999), Err(Undated::Before(1000)));
+        assert_eq!(found(&times, 2 * hour + 1), Err(Undated::After(Some(2 * hour))));
         let before = [5, 6, 9, 10, 13, 21].map(|index| times.time_before(LogIndex(index)));
         assert_eq!(before, [None, Some(1000), Some(1000), Some(hour), None, None]);
     }
@@ -152,7 +152,7 @@ mod tests {
         let fast_node = steady.clone().map(|(index, time)| (index + 5, time + 5000));
         for marks in [Vec::from_iter(jumping_back), steady.chain(fast_node).collect()] {
             let times = timeline(&Vec::from_iter(marks.into_iter().map(|(index, time)| (index, time, time))));
-            assert!(found(&times, 107_500).unwrap_err().contains("clock"));
+            assert!(matches!(found(&times, 107_500), Err(Undated::Clocks(_))));
             assert_eq!(times.time_before(LogIndex(86)), None);
         }
     }
@@ -167,12 +167,14 @@ mod tests {
     }
 
     #[test]
-    fn a_time_needs_its_offset() {
-        for text in ["2027-01-04T15:30:00.25+01:00", "2027-01-04 14:30:00.250Z"] {
-            assert_eq!(shown(parse_time(text).unwrap()), "2027-01-04T14:30:00.250Z");
-        }
-        for text in ["2027-01-04T14:30:00", "14:30", "1799073000", "1960-01-01T00:00:00Z"] {
-            assert!(parse_time(text).unwrap_err().contains("offset"));
-        }
+    fn a_slow_clock_adds_no_later_entry_and_blocks_no_quiet_night() {
+        let times = timeline(&[
+            (1, 90_000, 100_000),
+            (1, 30_000, 40_000),
+            (2, 100_600, 900_000),
+            (2, 40_600, 840_000),
+        ]);
+        assert_eq!(found(&times, 100_300), Err(Undated::Clocks(LogIndex(2))));
+        assert_eq!(found(&times, 500_000), Ok((2, false)));
     }
 }

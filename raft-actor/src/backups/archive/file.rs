@@ -4,35 +4,36 @@
 //! describes the last entry. The content is a version byte, the length of the [`Head`] in four bytes, the
 //! head, and the entries, all in Postcard.
 
-use std::{
-    hash::{BuildHasher, RandomState},
-    io::{self, ErrorKind, Read},
-};
+use std::io::{self, ErrorKind, Read};
 
 use bytes::Bytes;
-use raft_actor::{
-    backup::{BackupReader, Header},
-    entry::{Entry, Payload, SnapshotMeta},
-    internal::{AppliedEntries, build_id, offline::write_backup, read_receipt},
-    membership::Membership,
-    types::{LogId, LogIndex},
-};
 use serde::{Deserialize, Serialize};
 
 use super::{
     name::{FileName, Writer},
     timeline::Mark,
 };
-use crate::backups::destination::Destination;
+use crate::{
+    backup::{BackupReader, Header, write_file},
+    entry::{Entry, Payload, SnapshotMeta},
+    membership::Membership,
+    node::archive::AppliedEntries,
+    receipt::read_receipt,
+    state_machine::digest::build_id,
+    types::{ClusterTime, LogId, LogIndex},
+};
 
 const FORMAT: u8 = 1;
 
+/// A file without entries has this version, and is otherwise the same.
+const FORMAT_OF_MARKS: u8 = 2;
+
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Head {
+pub(crate) struct Head {
     /// The entry before the first one.
     pub(super) previous: LogId,
     /// The last entry with a command, or 0.
-    pub(super) last_command: LogIndex,
+    pub(crate) last_command: LogIndex,
     pub(super) build: String,
     pub(super) marks: Vec<Mark>,
     /// A decision to skip a command follows that command, so its own entry can be in a later file.
@@ -70,81 +71,79 @@ impl Batch {
         Ok(())
     }
 
-    pub(super) fn ends_with_command(&self) -> bool {
-        self.head.last_command == self.last.last.index
-    }
-
-    /// `now_ms` dates a file without marks.
+    /// `seconds` is the date in the name, and `id` a random number.
     pub(super) fn finish(
         self,
         writer: Writer,
         marks: Vec<Mark>,
-        now_ms: u64,
+        (seconds, id): (u64, u64),
     ) -> io::Result<(FileName, Bytes)> {
-        let seconds: u64 = marks.iter().map(|mark| mark.to_ms).max().unwrap_or(now_ms) / 1000;
+        let format: u8 = if self.entries.is_empty() { FORMAT_OF_MARKS } else { FORMAT };
         let (first, last) = (self.head.previous.index.next(), self.last.last.index);
         let head: Vec<u8> = postcard::to_allocvec(&Head { marks, ..self.head }).map_err(io::Error::other)?;
-        let snapshot = SnapshotMeta { id: RandomState::new().hash_one(()), ..self.last };
+        let snapshot = SnapshotMeta { id, ..self.last };
         let header = Header { cluster_id: writer.cluster, node_id: writer.node, snapshot };
         let mut file: Vec<u8> = Vec::with_capacity(self.entries.len() + head.len() + (16 << 10));
         let content = move |out: &mut dyn io::Write| {
-            let parts = [&[FORMAT][..], &(head.len() as u32).to_le_bytes(), &head, &self.entries];
+            let parts = [&[format][..], &(head.len() as u32).to_le_bytes(), &head, &self.entries];
             parts.iter().try_for_each(|part| out.write_all(part))
         };
-        write_backup(&header, &mut file, Box::new(content))?;
+        write_file(&header, &mut file, Box::new(content))?;
         Ok((FileName { first, last, seconds, writer }, file.into()))
     }
 }
 
 /// A file whose head has been read.
-pub(super) struct Opened<'a> {
-    pub(super) head: Head,
-    reader: BackupReader<Box<dyn Read + 'a>>,
+struct Opened<'a> {
+    head: Head,
+    reader: BackupReader<&'a mut dyn Read>,
 }
 
 impl<'a> Opened<'a> {
-    pub(super) fn new(archive: &'a dyn Destination, name: &FileName) -> io::Result<Opened<'a>> {
-        let mut reader = BackupReader::new(archive.open(&name.to_string())?)?;
-        let (mut start, mut head) = ([0; 5], Vec::new());
-        reader.read_exact(&mut start)?;
-        let [format, length @ ..] = start;
-        if format != FORMAT {
-            return Err(io::Error::other(format!("it has format {format}; use a newer release")));
+    fn new(name: FileName, source: &'a mut dyn Read) -> io::Result<Opened<'a>> {
+        let mut reader = BackupReader::new(source)?;
+        let (mut start, mut head) = (Vec::new(), Vec::new());
+        reader.by_ref().take(5).read_to_end(&mut start)?;
+        let [format, length @ ..]: [u8; 5] = start.try_into().map_err(|_| invalid("it has no head"))?;
+        if ![FORMAT, FORMAT_OF_MARKS].contains(&format) {
+            let problem: String = format!("it has format {format}; use a newer release");
+            return Err(io::Error::new(ErrorKind::Unsupported, problem));
         }
         reader.by_ref().take(u32::from_le_bytes(length).into()).read_to_end(&mut head)?;
-        let opened = Opened { head: postcard::from_bytes(&head).map_err(invalid)?, reader };
-        let SnapshotMeta { last, membership, .. } = opened.last();
-        let content = (opened.head.previous.index.next(), last.index, membership.genesis());
+        let head: Head = postcard::from_bytes(&head).map_err(invalid)?;
+        let SnapshotMeta { last, membership, .. } = &reader.header().snapshot;
+        let content = (head.previous.index.next(), last.index, membership.genesis());
         match content == (name.first, name.last, name.writer.genesis) {
-            true => Ok(opened),
+            true => Ok(Opened { head, reader }),
             false => Err(invalid("its content does not match its name")),
         }
     }
+}
 
-    /// Describes the last entry. The membership can be a later one.
-    pub(super) fn last(&self) -> &SnapshotMeta {
-        &self.reader.header().snapshot
+/// Also returns the id and the time of the last entry.
+pub(crate) fn read_head(name: FileName, source: &mut dyn Read) -> io::Result<(Head, (LogId, ClusterTime))> {
+    let Opened { head, reader } = Opened::new(name, source)?;
+    Ok((head, (reader.header().snapshot.last, reader.header().snapshot.time)))
+}
+
+pub(super) fn verify(name: FileName, source: &mut dyn Read) -> io::Result<()> {
+    Opened::new(name, source)?.reader.verify().map(drop)
+}
+
+/// Also returns the entry before them. Fails unless the whole file is intact.
+pub(super) fn read_entries(name: FileName, source: &mut dyn Read) -> io::Result<(LogId, Vec<Entry>)> {
+    let Opened { head, mut reader } = Opened::new(name, source)?;
+    let (mut bytes, mut entries) = (Vec::new(), Vec::<Entry>::new());
+    reader.read_to_end(&mut bytes)?;
+    let mut rest: &[u8] = &bytes;
+    while !rest.is_empty() {
+        let entry: Entry;
+        (entry, rest) = postcard::take_from_bytes(rest).map_err(invalid)?;
+        entries.push(entry);
     }
-
-    pub(super) fn verify(self) -> io::Result<()> {
-        self.reader.verify().map(drop)
-    }
-
-    /// Fails unless the whole file is intact.
-    pub(super) fn entries(mut self) -> io::Result<Vec<Entry>> {
-        let (mut bytes, mut entries) = (Vec::new(), Vec::<Entry>::new());
-        self.reader.read_to_end(&mut bytes)?;
-        let mut rest: &[u8] = &bytes;
-        while !rest.is_empty() {
-            let entry: Entry;
-            (entry, rest) = postcard::take_from_bytes(rest).map_err(invalid)?;
-            entries.push(entry);
-        }
-        let expected = self.head.previous.index.0 + 1..=self.last().last.index.0;
-        match entries.iter().map(|entry| entry.id.index.0).eq(expected) {
-            true => Ok(entries),
-            false => Err(invalid("its entries are not consecutive")),
-        }
+    match entries.iter().map(|entry| entry.id.index.0).eq(name.first.0..=name.last.0) {
+        true => Ok((head.previous, entries)),
+        false => Err(invalid("its entries are not consecutive")),
     }
 }
 

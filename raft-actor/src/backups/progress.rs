@@ -1,27 +1,23 @@
 //! What the schedule reports to health and to the metrics.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, Once, PoisonError},
-    time::{Duration, Instant, SystemTime},
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use super::LOG_TARGET;
+use crate::{
+    status::{Alarm, problems::ProblemKind},
+    types::Time,
 };
 
-use raft_actor::{internal::ProblemKind, status::Alarm};
-
-use super::{LOG_TARGET, archive::state::Archiving};
-
-#[derive(Debug)]
-pub(crate) struct Progress {
-    pub(super) started: Once,
-    pub(crate) archive: Arc<Archiving>,
-    state: Mutex<State>,
-}
+#[derive(Debug, Default)]
+pub(super) struct Progress(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
     /// When the missing backup becomes overdue. A step of the wall clock does not affect this.
-    overdue_at: Option<Instant>,
+    overdue_at: Option<Time>,
     error: Option<String>,
-    newest: Option<SystemTime>,
+    /// In seconds since 1970.
+    newest: Option<u64>,
     /// Why an old backup has stayed.
     retention_error: Option<String>,
     /// Set if the destination is on a disk of this machine.
@@ -29,24 +25,20 @@ struct State {
 }
 
 impl Progress {
-    pub(crate) fn new() -> Progress {
-        Progress { started: Once::new(), archive: Arc::default(), state: Mutex::default() }
-    }
-
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Call this before each attempt, so that the alarm also covers one that hangs.
-    pub(super) fn expect_within(&self, grace: Duration) {
-        self.state().overdue_at.get_or_insert(Instant::now() + grace);
+    pub(super) fn expect_by(&self, deadline: Time) {
+        self.state().overdue_at.get_or_insert(deadline);
     }
 
     /// Runs a look at the destination outside of an attempt. If it hangs, a backup becomes overdue.
-    pub(super) fn watch<T>(&self, grace: Duration, look: impl FnOnce() -> T) -> T {
-        let before: Option<Instant> = self.state().overdue_at;
-        self.expect_within(grace);
-        let result: T = look();
+    pub(super) async fn watch<T>(&self, deadline: Time, look: impl Future<Output = T>) -> T {
+        let before: Option<Time> = self.state().overdue_at;
+        self.expect_by(deadline);
+        let result: T = look.await;
         self.state().overdue_at = before;
         result
     }
@@ -61,9 +53,8 @@ impl Progress {
         (state.error, state.overdue_at) = (Some(error), state.overdue_at.filter(|_| is_due));
     }
 
-    /// Records that no backup is due. `newest` is in seconds since 1970.
+    /// Records that no backup is due.
     pub(super) fn settle(&self, newest: Option<u64>, retention_error: Option<String>) {
-        let newest = newest.map(|seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds));
         let mut state = self.state();
         if let Some(error) = retention_error.as_ref().filter(|_| state.retention_error.is_none()) {
             tracing::warn!(target: LOG_TARGET, error, "cannot delete old backups");
@@ -79,17 +70,17 @@ impl Progress {
         }
     }
 
-    pub(crate) fn local_notice(&self) -> Option<String> {
+    pub(super) fn local_notice(&self) -> Option<String> {
         self.state().local_notice.clone()
     }
 
-    pub(crate) fn newest(&self) -> Option<SystemTime> {
+    pub(super) fn newest(&self) -> Option<u64> {
         self.state().newest
     }
 
-    pub(crate) fn alarm(&self) -> Option<Alarm> {
+    pub(super) fn alarm(&self, now: Time) -> Option<Alarm> {
         let state = self.state();
-        if state.overdue_at.is_none_or(|at| at > Instant::now()) {
+        if state.overdue_at.is_none_or(|at| at > now) {
             let message = format!(
                 "Old backups pile up: {}. Let the node read and delete them, or move them away. If something \
                  else expires them, raise `backup_keep` above their number. The node retries at a restart, \
@@ -109,12 +100,14 @@ impl Progress {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
 
     #[test]
     fn a_look_that_hangs_raises_the_alarm_until_it_ends() {
-        let progress = Progress::new();
-        assert_eq!(progress.watch(Duration::ZERO, || progress.alarm()).unwrap().name, "backup_overdue");
-        assert_eq!(progress.alarm(), None);
+        let progress = Progress::default();
+        let during = progress.watch(Time(0), async { progress.alarm(Time(0)) }).now_or_never().flatten();
+        assert_eq!((during.unwrap().name.as_str(), progress.alarm(Time(0))), ("backup_overdue", None));
     }
 }

@@ -1,0 +1,99 @@
+//! Scheduled backups, and the log archive beside them.
+//!
+//! The files at the [`Destination`] tell a node whether a backup is due. The [`catalog`] sorts them into
+//! histories, for the retention, the status, `init` and `replay`.
+
+pub(crate) mod archive;
+mod attempt;
+mod catalog;
+pub(crate) mod consent;
+pub(crate) mod destination;
+mod lineage;
+pub(crate) mod name;
+pub(crate) mod overview;
+mod progress;
+pub(crate) mod refusal;
+mod retention;
+pub(crate) mod schedule;
+pub(crate) mod source;
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use self::{
+    archive::Archiver,
+    destination::{Destination, Files},
+    progress::Progress,
+    schedule::{Schedule, Scheduler},
+    source::Source,
+};
+use crate::{
+    runtime::SharedRuntime,
+    status::{Alarm, ArchiveStatus, problems::ProblemKind},
+    transport::Transport,
+    types::ClusterId,
+};
+
+/// Operators filter the log by this name.
+pub const LOG_TARGET: &str = "raft_net_http::backups";
+
+/// The running backups of one node.
+#[derive(Clone)]
+pub struct Backups {
+    runtime: SharedRuntime,
+    progress: Arc<Progress>,
+    archiver: Option<Arc<Archiver>>,
+}
+
+impl Backups {
+    /// Starts tasks that end with the node. `peers` reaches the settings of the other members.
+    pub fn start(
+        schedule: Schedule,
+        source: Source,
+        cluster: ClusterId,
+        destination: Arc<dyn Destination>,
+        peers: Option<Arc<dyn Transport>>,
+    ) -> Backups {
+        let (runtime, files) = (source.runtime().clone(), Files::new(destination));
+        let archiver = source.node().and_then(|node| Archiver::start(node, cluster, &files, schedule));
+        let backups = Backups { runtime: runtime.clone(), progress: Arc::default(), archiver };
+        let scheduler = Scheduler { schedule, source, cluster, files, peers, backups: backups.clone() };
+        runtime.spawn_apart("backup schedule", Box::pin(scheduler.run()));
+        backups
+    }
+
+    /// Dates the newest entries. That needs a quorum, so call it before a shutdown. It takes up to a second.
+    pub async fn note_time(&self) {
+        if let Some(archiver) = &self.archiver {
+            archiver.mark().await;
+        }
+    }
+
+    /// Returns when the newest backup that this node has saved or found began, since 1970.
+    pub fn newest(&self) -> Option<Duration> {
+        self.progress.newest().map(Duration::from_secs)
+    }
+
+    /// Returns `None` unless the node archives its log.
+    pub fn archive(&self) -> Option<ArchiveStatus> {
+        self.archiver.as_ref().map(|it| it.state().status(self.runtime.now()))
+    }
+
+    /// Returns the warnings for health.
+    pub fn alarms(&self) -> Vec<Alarm> {
+        let archive = self.archiver.as_ref().and_then(|it| it.state().alarm());
+        self.progress.alarm(self.runtime.now()).into_iter().chain(archive).collect()
+    }
+
+    /// Returns the notices for the status.
+    pub fn notices(&self) -> Vec<(ProblemKind, String)> {
+        let local = self.progress.local_notice().map(|message| (ProblemKind::BackupsAreLocal, message));
+        let archive = self.archiver.iter().flat_map(|it| it.state().notices(self.runtime.now()));
+        local.into_iter().chain(archive).collect()
+    }
+}
+
+impl fmt::Debug for Backups {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Backups")
+    }
+}
