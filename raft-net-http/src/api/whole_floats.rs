@@ -2,43 +2,22 @@
 //!
 //! A type such as `serde_json::Value` tells 2 from 2.0, so a number changes only where the type needs that.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    ops::Range,
-};
+use std::{collections::BTreeMap, ops::Range};
+
+use raft_actor::internal::offline::Token;
 
 use super::{Failure, budget::accept_whole_floats};
 
-/// Each trial decodes the whole request.
-const TRIALS_MAX: usize = 64;
-
 pub(super) fn decode<T>(json: &[u8], read: &dyn Fn(&[u8]) -> Result<T, Failure>) -> Result<T, Failure> {
     accept_whole_floats();
-    // serde builds tagged enums and flattened fields from a copy, so only a trial shows what they need.
     read(json).or_else(|failure| read(&with_integers(json, &|json| read(json).is_ok()).ok_or(failure)?))
 }
 
 /// Replaces each fraction that is zero with spaces, and then bisects for those that can stay.
 fn with_integers(json: &[u8], decodes: &dyn Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
-    let mut groups = Vec::from_iter(zero_fractions(json).into_values());
-    // In a long list, the numbers of one field stay together.
-    if groups.iter().flatten().count() <= TRIALS_MAX / 2 {
-        groups = groups.into_iter().flatten().map(|fraction| vec![fraction]).collect();
-    }
-    let mut changed = (!groups.is_empty()).then(|| json.to_vec())?;
+    let (groups, mut changed) = (Vec::from_iter(zero_fractions(json).into_values()), json.to_vec());
     groups.iter().flatten().for_each(|fraction| changed[fraction.clone()].fill(b' '));
-    let mut trials = VecDeque::from_iter(decodes(&changed).then_some(&groups[..]));
-    for _ in 0..TRIALS_MAX {
-        let Some(trial) = trials.pop_front() else { break };
-        let mut restored = changed.clone();
-        trial.iter().flatten().for_each(|it| restored[it.clone()].copy_from_slice(&json[it.clone()]));
-        if decodes(&restored) {
-            changed = restored;
-        } else if trial.len() > 1 {
-            trials.extend(trial.chunks(trial.len().div_ceil(2)));
-        }
-    }
-    Some(changed)
+    Token::restore_floats(json, changed, groups, decodes)
 }
 
 /// Returns the places of the fractions that are zero, by the last name before them.

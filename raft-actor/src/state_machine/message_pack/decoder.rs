@@ -38,6 +38,8 @@ pub(super) struct Decoder<'de> {
     is_flat: bool,
     /// How many bytes were left at the start of the innermost value that has failed.
     pub(super) failed: Option<usize>,
+    /// If this is set, an integer may be a whole float. Has the bytes that were left at the start of each.
+    pub(super) whole_floats: Option<Vec<usize>>,
     depth: usize,
     depth_max: usize,
 }
@@ -54,6 +56,7 @@ impl<'de> Decoder<'de> {
             opened: 0,
             is_flat,
             failed,
+            whole_floats: None,
             depth: 0,
             depth_max,
         }
@@ -146,6 +149,16 @@ impl<'de> Decoder<'de> {
         self.visit(visitor)
     }
 
+    fn visit_integer<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
+        if let Some(floats) = &mut self.whole_floats
+            && let Some(integer) = self.tokens.peek()?.whole_float()
+        {
+            floats.push(self.tokens.0.len());
+            return self.tokens.next().and_then(|_| visitor.visit_i64(integer));
+        }
+        self.visit(visitor)
+    }
+
     /// Returns whether the null that comes next has another `Some` around it.
     fn open(&mut self, count: u8) -> bool {
         if self.opened == 0 {
@@ -173,9 +186,9 @@ fn visit_leaf<'de, V: Visitor<'de>>(token: Token<'de>, visitor: V) -> Result<V::
 }
 
 macro_rules! typed {
-    ($($method:ident($($argument:ty),*))*) => {$(
+    ($visit:ident: $($method:ident($($argument:ty),*))*) => {$(
         fn $method<V: Visitor<'de>>(self, $(_: $argument,)* visitor: V) -> Result<V::Value, Error> {
-            self.visit(visitor)
+            self.$visit(visitor)
         }
     )*};
 }
@@ -183,10 +196,13 @@ macro_rules! typed {
 impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     type Error = Error;
 
-    typed! {
-        deserialize_bool() deserialize_char() deserialize_f32() deserialize_f64()
+    typed! { visit_integer:
         deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
         deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
+    }
+
+    typed! { visit:
+        deserialize_bool() deserialize_char() deserialize_f32() deserialize_f64()
         deserialize_str() deserialize_bytes()
         deserialize_unit() deserialize_unit_struct(&'static str) deserialize_identifier()
         deserialize_seq() deserialize_tuple(usize) deserialize_tuple_struct(&'static str, usize)

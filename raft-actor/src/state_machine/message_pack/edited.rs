@@ -1,5 +1,7 @@
 //! Values on their way to a text file and back. A person may have edited them in between.
 
+mod whole_floats;
+
 use std::collections::HashSet;
 
 use serde::{Serialize, de::DeserializeOwned};
@@ -52,7 +54,16 @@ pub fn recode_row<T: PartialEq + Serialize + DeserializeOwned>(
 }
 
 /// Fails for any field that `T` does not have or keep. Text does not mark the keys of a flattened map.
+/// An integer may be a whole float.
 pub fn decode_edited<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, Fault> {
+    decode_strictly(bytes).or_else(|fault| {
+        let again =
+            whole_floats::read_again(bytes, &|decoder| T::deserialize(decoder).map(drop), decode_strictly);
+        again.unwrap_or(Err(fault))
+    })
+}
+
+fn decode_strictly<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, Fault> {
     let (value, read) = read::<T>(bytes, DEPTH_MAX)?;
     if read.may_ignore {
         check_complete(read.bytes, &|encoder| encoder.encode(&value), round_trip::<T>, &|_, _| false)?;

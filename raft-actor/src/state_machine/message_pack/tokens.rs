@@ -13,6 +13,9 @@ pub const SOME_NULL: i8 = 1;
 pub const U128: i8 = 2;
 pub const I128: i8 = 3;
 
+/// serde_json may have rounded a larger float.
+const EXACT_MAX: f64 = 1e14;
+
 /// Floats are their bits, so that tokens can be compared and hashed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Token<'a> {
@@ -29,6 +32,15 @@ pub enum Token<'a> {
     Bytes(&'a [u8]),
     Array(usize),
     Map(usize),
+}
+
+impl Token<'_> {
+    /// Returns the integer that a float such as `2.0` stands for.
+    pub fn whole_float(self) -> Option<i64> {
+        let Token::F64(bits) = self else { return None };
+        let number = f64::from_bits(bits);
+        (number.fract() == 0.0 && number.abs() < EXACT_MAX).then_some(number as i64)
+    }
 }
 
 /// The bytes that are left.

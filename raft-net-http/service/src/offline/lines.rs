@@ -165,13 +165,14 @@ pub(super) fn in_line<E: Display>(number: u64) -> impl Fn(E) -> StateMachineErro
 pub(super) fn read(file: impl Read, visit: &mut dyn FnMut(Line<'_>) -> Result<()>) -> Result<()> {
     let text = DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(file);
     let start: Cell<Option<u64>> = Cell::default();
-    let counted = Counted { text: BufReader::with_capacity(1 << 16, text), line: 1, start: &start };
+    let text = BufReader::with_capacity(1 << 16, text);
+    let counted = Counted { text, line: 1, start: &start, character: Vec::new() };
     for object in
         super::packing::unlimited(serde_json::Deserializer::from_reader(counted)).into_iter::<Packed>()
     {
         let number = start.take().unwrap_or(1);
         let Packed(object) = object.map_err(|error| match error.is_io() {
-            true => format!("cannot read the file: {error}"),
+            true => format!("cannot read the file: {}", io::Error::from(error)),
             false => format!("line {number} is not valid JSON: {error}"),
         })?;
         let with_floats = |line: Line<'_>| match line.optional(floats::FIELD)? {
@@ -188,6 +189,24 @@ struct Counted<'a, R> {
     text: BufReader<R>,
     line: u64,
     start: &'a Cell<Option<u64>>,
+    /// The bytes so far of an incomplete character.
+    character: Vec<u8>,
+}
+
+impl<R> Counted<'_, R> {
+    /// serde_json does not name the encoding as the cause. JSON has no zero bytes, but UTF-16 has.
+    fn check_encoding(&mut self, byte: u8) -> io::Result<()> {
+        self.character.push(byte);
+        match str::from_utf8(&self.character).map_err(|error| error.error_len()) {
+            Ok("\0") | Err(Some(_)) => {
+                let message = format!("line {} is not UTF-8; save the file as UTF-8", self.line);
+                return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+            }
+            Ok(_) => self.character.clear(),
+            Err(None) => {}
+        }
+        Ok(())
+    }
 }
 
 impl<R: Read> Read for Counted<'_, R> {
@@ -195,6 +214,9 @@ impl<R: Read> Read for Counted<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.text.read(buffer)?;
         for byte in &buffer[..count] {
+            if !matches!(byte, 1..0x80) || !self.character.is_empty() {
+                self.check_encoding(*byte)?;
+            }
             if *byte == b'\n' {
                 self.line += 1;
             } else if self.start.get().is_none() && !byte.is_ascii_whitespace() {

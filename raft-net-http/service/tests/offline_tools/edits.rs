@@ -79,6 +79,74 @@ async fn format_3_has_plain_floats_that_survive_such_a_tool() {
     assert_eq!(Conversion::from_memory(again, Any(Account::default())).unwrap().0.0, account);
 }
 
+#[tokio::test]
+async fn a_whole_float_becomes_an_integer_only_where_the_type_needs_one() {
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(tag = "op")]
+    enum Buffered {
+        Row { count: i32, free: Value },
+    }
+    type Rows = BTreeMap<u8, (u64, Value, Option<Buffered>)>;
+    let folder = Folder::new();
+    let empty = empty_backup(&folder).await;
+    let program = || Service::builder(Any(Rows::new()));
+    for (name, buffered) in [("plain", None), ("tagged", Some(Buffered::Row { count: -7, free: json!(2.0) }))]
+    {
+        let rows = Rows::from_iter((1..=3).map(|key| (key, (7, json!(2.0), buffered.clone()))));
+        empty().into_memory(folder.path(name), Any(rows.clone())).unwrap();
+        let text = program().run(&["export", &folder.path(name)]).unwrap();
+        let text =
+            text.replace("[7,", "[7.0,").replace(":-7,", ":-7.0,").replace(r#""key":1"#, r#""key":1.0"#);
+        let again = folder.import(program(), &text, &format!("{name}-again")).unwrap();
+        assert_eq!(Conversion::from_memory(again, Any(Rows::new())).unwrap().0.0, rows);
+
+        let last = r#""key":3,"value":[7.0"#;
+        for number in ["1.5", "-1.0", "9007199254740993.0"] {
+            let edited = text.replace(last, &last.replace("7.0", number));
+            assert_refused(folder.import(program(), edited, "refused"), &["line 5:", "expected u64"]);
+        }
+        let (old, new, parts) = match buffered {
+            None => (r#""key":3"#, r#""key":1"#, ["line 5:", "twice"]),
+            Some(_) => (r#""free":2"#, r#""extra":1,"free":2"#, ["line 3:", "extra"]),
+        };
+        assert_refused(folder.import(program(), text.replace(old, new), "refused"), &parts);
+    }
+}
+
+#[tokio::test]
+async fn the_key_of_a_table_may_be_a_whole_float() {
+    let folder = Folder::new();
+    let (empty, stored) = (empty_backup(&folder).await, folder.path("store"));
+    empty()
+        .into_store::<Bank<true>>(&stored, |it, _| Ok(it.insert(ACCOUNTS, &1, &Account::default())?))
+        .unwrap();
+    let program = store::builder::<Bank<true>>;
+    let text = program().run(&["export", &stored]).unwrap();
+    let import =
+        |key: &str| folder.import(program(), text.replace(r#""key":1"#, &format!(r#""key":{key}"#)), key);
+    let (tables, _) = Conversion::from_store::<Bank<true>>(import("2.0").unwrap()).unwrap();
+    assert_eq!(tables.get(ACCOUNTS, &2).unwrap(), Some(Account::default()));
+    assert_refused(import("2.5"), &["in `key`"]);
+}
+
+#[test]
+fn an_import_names_the_line_that_is_not_utf_8() {
+    let folder = Folder::new();
+    let text: &str = include_str!("memory-2.jsonl");
+    let (before, after) = text.split_once("clock").unwrap();
+    let line = format!("line {} is not UTF-8", before.lines().count());
+    for word in [&b"S\xe4le"[..], b"caf\xe9", b"\x80"] {
+        let edited = [before.as_bytes(), word, after.as_bytes()].concat();
+        let imported = folder.import(house::house::<house::Price>(), edited, "out");
+        assert_refused(imported, &[&line, "save the file as UTF-8"]);
+    }
+    let without_mark = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+    assert_refused(
+        folder.import(house::house::<house::Price>(), without_mark, "out"),
+        &["line 1 is not UTF-8"],
+    );
+}
+
 #[test]
 fn an_import_reports_the_rows_of_each_collection() {
     let folder = Folder::new();

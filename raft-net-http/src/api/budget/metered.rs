@@ -4,6 +4,7 @@
 
 use std::fmt;
 
+use raft_actor::internal::offline::Token;
 use serde::{
     Deserializer,
     de::{DeserializeSeed, EnumAccess, Error, MapAccess, SeqAccess, VariantAccess, Visitor},
@@ -26,9 +27,6 @@ const FIELD_BYTES: usize = r#""":null,"#.len();
 
 /// A map of no known type. serde builds tagged enums and flattened fields from such a copy, out of sight.
 const UNTYPED_MAP_BYTES: usize = 640;
-
-/// serde_json may have rounded a larger float.
-const EXACT_MAX: f64 = 1e14;
 
 pub(super) struct Metered<T>(pub(super) T);
 
@@ -179,11 +177,12 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Visit<V> {
     }
 
     fn visit_f64<E: Error>(self, number: f64) -> Result<V::Value, E> {
-        let is_whole = matches!(self.1, Shape::Integer) && number.fract() == 0.0 && number.abs() < EXACT_MAX;
-        match is_whole && METER.with(|meter| meter.accepts_whole_floats.get()) {
-            true if number < 0.0 => self.0.visit_i64(number as i64),
-            true => self.0.visit_u64(number as u64),
-            false => self.0.visit_f64(number),
+        let accepts =
+            matches!(self.1, Shape::Integer) && METER.with(|meter| meter.accepts_whole_floats.get());
+        match Token::F64(number.to_bits()).whole_float().filter(|_| accepts) {
+            Some(integer @ ..0) => self.0.visit_i64(integer),
+            Some(integer) => self.0.visit_u64(integer as u64),
+            None => self.0.visit_f64(number),
         }
     }
 

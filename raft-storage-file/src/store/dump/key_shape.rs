@@ -36,7 +36,8 @@ impl Shape {
     pub(super) fn import(&self, tokens: &mut Tokens<'_>, stored: &mut Vec<u8>) -> Option<()> {
         match (self, tokens.next().ok()?) {
             (&Shape::Integer { bytes, is_signed }, token) => {
-                let number: u128 = match (token, is_signed) {
+                let integer = |it: i64| it.try_into().map_or(Token::I64(it), Token::U64);
+                let number: u128 = match (token.whole_float().map_or(token, integer), is_signed) {
                     (Token::U64(number), false) => number.into(),
                     (Token::U128(number), false) => number,
                     (Token::U64(number), true) => shifted(number.into(), bytes)?,
