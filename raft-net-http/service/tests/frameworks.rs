@@ -1,6 +1,6 @@
 //! What the routes of an application get, with actix-web and with axum alike.
 
-use std::{fs, sync::Arc};
+use std::{fs, io::Write, sync::Arc};
 
 use raft_service::{
     Service,
@@ -18,7 +18,7 @@ use raft_service::{
 };
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
-use crate::support::{Counters, FRAMEWORKS, Framework, Single, connect, eventually, exchange};
+use crate::support::{Counters, FRAMEWORKS, Framework, Single, connect, eventually, exchange, head, receive};
 
 const JSON: &str = "content-type: application/json";
 
@@ -100,6 +100,27 @@ async fn the_memory_of_strict_json_follows_body_bytes_max() {
             let response = node.send("POST /strict", &[JSON], &body);
             assert!(response.body.contains(cause), "{framework:?}: {response:?}");
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn strict_json_does_not_wait_for_a_body_that_is_declared_too_large() {
+    let chunk = format!("65\r\n{:101}\r\n0\r\n\r\n", "");
+    for framework in FRAMEWORKS {
+        let node = Single::serving(framework, &[("body_bytes_max", "100")]).await;
+        for (header, body) in [
+            ("content-length: 1000000000000", ""),
+            ("content-length: 101", ""),
+            ("transfer-encoding: chunked", &chunk),
+        ] {
+            let mut stream = connect(&node.address);
+            stream.write_all((head("POST /strict", &[JSON, header]) + body).as_bytes()).unwrap();
+            let response = receive(stream);
+            let is_refused = response.status == 413 && response.body.contains("too_large");
+            assert!(is_refused, "{framework:?} {header}: {response:?}");
+        }
+        let largest = format!("{:100}", r#"{"type":"Add","key":"a","amount":1}"#);
+        assert_eq!(node.send("POST /strict", &[JSON], &largest).status, 200, "{framework:?}");
     }
 }
 

@@ -8,9 +8,14 @@ use actix_web::{
     http::header::{HeaderMap, HeaderName, HeaderValue},
 };
 use axum::{
-    body::{Body, Bytes},
-    extract::{FromRequest, FromRequestParts, OriginalUri, Request},
-    http::{StatusCode, header::CONTENT_TYPE, request::Parts},
+    RequestExt,
+    body::{Body, Bytes, HttpBody},
+    extract::{DefaultBodyLimit, FromRequest, FromRequestParts, OriginalUri, Request},
+    http::{
+        StatusCode,
+        header::{CONTENT_LENGTH, CONTENT_TYPE},
+        request::Parts,
+    },
     response::{IntoResponse, Response},
 };
 use raft_actor_client::requests::{IDEMPOTENCY_KEY_HEADER, JSON};
@@ -78,12 +83,28 @@ impl<S: Send + Sync, T: Serialize + DeserializeOwned> FromRequest<S> for StrictJ
             upload: extensions.get().cloned(),
             hash: extensions.get().cloned(),
         };
+        let request: Request = limited(request).map_err(IntoResponse::into_response)?;
         let body: Bytes = Bytes::from_request(request, state).await.map_err(|rejection| {
             let is_too_large = rejection.status() == StatusCode::PAYLOAD_TOO_LARGE;
             Error::from(incomplete(is_too_large, &rejection)).into_response()
         })?;
         let value = rules.read(&body, encoding.as_ref().map(|it| it.as_bytes())).await;
         value.map(StrictJson).map_err(|failure| Error::from(failure).into_response())
+    }
+}
+
+/// Applies the route's limit. Unlike actix-web, axum would wait for a body whose declared length exceeds it.
+fn limited(request: Request) -> Result<Request, Error> {
+    let mut request: Request = request.with_limited_body();
+    // Within a second limit, axum would not recognize the error of the first.
+    DefaultBodyLimit::disable().apply(&mut request);
+    let declared: Option<u64> =
+        request.headers().get(CONTENT_LENGTH).and_then(|it| it.to_str().ok()?.parse().ok());
+    // Only this hint reveals the limit. It is exact if a middleware has read the body, and maybe replaced it.
+    let hint = request.body().size_hint();
+    match hint.upper().filter(|_| hint.exact().is_none()).zip(declared) {
+        Some((limit, declared)) if declared > limit => Err(incomplete(true, &declared).into()),
+        _ => Ok(request),
     }
 }
 
