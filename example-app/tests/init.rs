@@ -128,14 +128,13 @@ fn shards_are_created_once() {
     no_second_cluster_forms("serve-sharded");
 }
 
-/// Dates the backup with the latest state last, and returns its name. With an interval of seconds, a slow
-/// backup can end after later ones, and `init` then wants consent for each.
-fn save_the_latest_last(share: &Path) -> String {
+/// Returns the backup with the latest state, and gives its file the oldest date, as a copy can.
+fn backdate_the_latest(share: &Path) -> String {
     let names = fs::read_dir(share).unwrap().map(|it| it.unwrap().file_name().into_string().unwrap());
     let index = |name: &str| name.split_once("-index")?.1.split_once('-')?.0.parse::<u64>().ok();
     let backups = names.filter(|it| it.starts_with("cluster") && it.ends_with(".backup"));
     let latest = backups.max_by_key(|it| (index(it), it.clone())).unwrap();
-    fs::File::open(share.join(&latest)).unwrap().set_modified(SystemTime::now()).unwrap();
+    fs::File::open(share.join(&latest)).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
     latest
 }
 
@@ -157,8 +156,8 @@ fn a_restore_needs_consent_to_lose_data(subcommand: &'static str) {
     refusal(&cluster, &format!("init --restore {early}"), "has not begun with this backup");
 
     wipe(&mut cluster, &[1, 2, 3]);
-    let last_word = |text: String| text.rsplit(' ').next().unwrap().to_owned();
-    let last = save_the_latest_last(&share);
+    let last_word = |text: String| text.rsplit(' ').next().unwrap().trim_end_matches('`').to_owned();
+    let last = backdate_the_latest(&share);
     assert_eq!(last_word(refusal(&cluster, "init", "backups of an earlier cluster")), last);
     assert_eq!(last_word(refusal(&cluster, &format!("init --restore {early}"), "a later state")), last);
     refusal(&cluster, &format!("init --restore {early}.missing"), "No such file");

@@ -76,7 +76,8 @@ impl Place {
     /// Finds the newest backup as an operator does.
     fn newest(&self) -> String {
         let refusal = self.check(&self.to).unwrap_err();
-        let newest = refusal.split_once("the newest of each cluster is: ").expect(&refusal).1.trim();
+        let listed = refusal.split_once("the newest of each history is:").expect(&refusal).1;
+        let newest = listed[listed.find(&self.to).expect(listed)..].split(" (").next().unwrap();
         self.check(newest).unwrap();
         newest.to_owned()
     }
@@ -183,7 +184,7 @@ fn only_the_old_backups_of_this_cluster_are_deleted(place: &Place) {
     foreign.iter().for_each(|name| assert_eq!(fs::read(place.files.join(name)).unwrap(), b"foreign"));
     cluster.kill(1);
     let advice = place.check(&place.to).unwrap_err();
-    assert!(advice.contains("2 clusters have had the id 1"), "{advice}");
+    assert!(advice.matches("* cluster 1 from ").count() == 2, "{advice}");
 }
 
 fn in_directory(test: impl FnOnce(&Place)) {
@@ -247,8 +248,7 @@ fn only_the_threads_of_the_schedule_and_the_archive_touch_the_destination() {
             repeat(&cluster, "health --ignore-warnings");
             let calls = fs::read_to_string(file).unwrap();
             let calls = calls.lines().filter(|call| call.contains(&place.to) && !call.contains("execve"));
-            let (own, others): (Vec<_>, Vec<_>) =
-                calls.partition(|call| call.contains("<raft-schedule>") || call.contains("<raft-archive>"));
+            let (own, others): (Vec<_>, Vec<_>) = calls.partition(|call| call.contains("<raft-backups>"));
             assert!(!own.is_empty() && others.is_empty(), "{others:#?}");
         });
     }

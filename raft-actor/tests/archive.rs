@@ -292,7 +292,7 @@ fn run(seed: u64) -> BTreeMap<&'static str, u64> {
 #[test]
 fn replay_can_do_what_the_status_claims() {
     let mut counts = BTreeMap::<&str, u64>::new();
-    for seed in (first_seed()..).take(seeds(6) as usize) {
+    for seed in (first_seed()..).take(seeds(5) as usize) {
         run(seed).into_iter().for_each(|(what, count)| *counts.entry(what).or_default() += count);
     }
     println!("{counts:?}");

@@ -1,7 +1,6 @@
 //! The commands `status` and `health`.
 
 use std::{
-    collections::BTreeMap,
     io::Write,
     thread,
     time::{Duration, Instant},
@@ -154,24 +153,30 @@ pub(crate) fn show(operator: &Operator, json: bool, out: &mut dyn Write) -> Resu
     judged.print_problems(out)
 }
 
-/// Each node may have its own directory, so a line has the claim of one node. Of those that reach back equally
-/// far, it is the best one.
+/// Each node may have its own directory, so a line has the claim of one node. Of those that reach back about
+/// equally far, it is the best one.
 fn describe_archive(health: &HealthReport) -> Option<String> {
-    let all = || health.archives.iter().map(|(node, archive)| (*node, *archive));
-    let applied: u64 = all().map(|(_, it)| it.last_entry.0 + it.unsaved_entries).max()?;
-    let seconds: u64 = all().map(|(_, it)| it.unsaved_seconds).max()? + 1;
-    let kind = |it: &ArchiveStatus| (it.start_seconds.is_none(), it.start_seconds, it.has_gap);
-    let mut kinds = BTreeMap::new();
-    for (node, archive) in all() {
-        kinds.entry(kind(&archive)).or_insert_with(Vec::new).push((node, archive));
-    }
-    let line = |nodes: &Vec<(NodeId, ArchiveStatus)>| {
-        let (node, best) = nodes.iter().rev().max_by_key(|(_, it)| (it.last_entry, it.end_seconds))?;
-        let is_of_all = kinds.len() == 1 && nodes.iter().all(|(_, it)| it.last_entry == best.last_entry);
-        let owner: String = if is_of_all { String::new() } else { format!(" of node {node}") };
-        Some(format!("The log archive{owner} {}", describe_claim(best, applied - best.last_entry.0, seconds)))
+    let mut all = Vec::from_iter(health.archives.iter().map(|(node, archive)| (*node, *archive)));
+    let applied: u64 = all.iter().map(|(_, it)| it.last_entry.0 + it.unsaved_entries).max()?;
+    let seconds: u64 = all.iter().map(|(_, it)| it.unsaved_seconds).max()? + 1;
+    let start = |it: &ArchiveStatus| it.start_seconds.unwrap_or(u64::MAX);
+    all.sort_by_key(|(_, it)| (start(it), it.has_gap));
+    let kinds =
+        all.chunk_by(|(_, one), (_, next)| start(next) - start(one) < 10 && one.has_gap == next.has_gap);
+    let line = |nodes: &[(NodeId, ArchiveStatus)]| {
+        let (node, mut best) = *nodes.iter().rev().max_by_key(|(_, it)| (it.last_entry, it.end_seconds))?;
+        let mut owner: String = format!(" of node {node}");
+        if nodes.len() == all.len() && nodes.iter().all(|(_, it)| it.last_entry == best.last_entry) {
+            best.start_seconds = nodes.last()?.1.start_seconds;
+            best.end_seconds = nodes.iter().map(|(_, it)| it.end_seconds).min()?;
+            owner.clear();
+        }
+        Some(format!(
+            "The log archive{owner} {}",
+            describe_claim(&best, applied - best.last_entry.0, seconds)
+        ))
     };
-    Some(Vec::from_iter(kinds.values().filter_map(line)).join("\n"))
+    Some(Vec::from_iter(kinds.filter_map(line)).join("\n"))
 }
 
 fn describe_claim(archive: &ArchiveStatus, unsaved: u64, seconds: u64) -> String {
@@ -289,5 +294,37 @@ pub(crate) fn check(
             return if is_healthy { printed } else { Err(Failure::Unhealthy) };
         }
         thread::sleep(CHECK_EVERY);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_actor::types::LogIndex;
+
+    use super::*;
+
+    fn described(claims: &[(Option<u64>, u64, u64)]) -> String {
+        let mut health = HealthReport::default();
+        for (node, (start, saved, unsaved)) in (1..).zip(claims) {
+            let mut archive = ArchiveStatus::default();
+            (archive.start_seconds, archive.has_gap) = (*start, start.is_none());
+            (archive.last_entry, archive.unsaved_entries) = (LogIndex(*saved), *unsaved);
+            health.archives.insert(NodeId(node), archive);
+        }
+        describe_archive(&health).unwrap().replace("The log archive ", "").replace("1970-01-01T00:", "")
+    }
+
+    #[test]
+    fn no_line_mixes_the_claims_of_two_directories() {
+        assert_eq!(
+            described(&[(Some(1), 9, 0), (Some(2), 9, 0)]),
+            "reaches back to 00:02Z, and has every entry."
+        );
+        assert_eq!(
+            described(&[(Some(1), 7, 0), (Some(60), 9, 0), (None, 9, 0)]),
+            "of node 1 reaches back to 00:01Z, and lacks 2 entries of the last 1 s.\n\
+             of node 2 reaches back to 01:00Z, and has every entry.\n\
+             of node 3 has a gap, and does not continue from the newest backup."
+        );
     }
 }

@@ -161,7 +161,7 @@ fn returns_to_each_moment(form: &'static str) {
     site.write(5);
     site.await_archive();
     let status = site.repeat("status");
-    assert!(status.contains("The log archive reaches back to 20") && !status.contains("gap"), "{status}");
+    assert!(status.contains(" reaches back to 20") && !status.contains("gap"), "{status}");
     (1..=3).for_each(|node| site.wipe(node));
 
     for (number, (time, count)) in moments.iter().enumerate() {
@@ -178,9 +178,9 @@ fn returns_to_each_moment(form: &'static str) {
     (1..=3).for_each(|node| site.start(node));
     let refusal =
         wait_for(TIMEOUT, "the refusal", || site.ctl("init").err().filter(|it| it.contains("--despite")));
-    let last = refusal.split("--despite ").nth(1).unwrap().split(';').next().unwrap();
+    let last = refusal.split("--despite ").nth(1).unwrap().split('`').next().unwrap();
     for backup in [last, &site.file("undo19")] {
-        assert!(site.ctl(&format!("init --restore {backup}")).unwrap_err().contains("`replay BACKUP_TO"));
+        assert!(site.ctl(&format!("init --restore {backup}")).unwrap_err().contains(" with `replay /"));
     }
     site.ctl(&format!("init --restore {}", site.file("end"))).unwrap();
     site.write(1);

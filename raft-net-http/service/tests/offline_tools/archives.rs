@@ -136,7 +136,7 @@ async fn a_replay_passes_no_missing_or_damaged_file() {
         let mut damaged = intact.clone();
         damaged[offset] ^= 1;
         fs::write(&file, damaged).unwrap();
-        assert_refused(replay(&["--out", &out]), &[&gap, "cannot read cluster1-"]);
+        assert_refused(replay(&["--out", &out]), &[&gap, "cannot read archive/cluster1-"]);
     }
     fs::remove_file(&file).unwrap();
     assert_refused(replay(&["--out", &out]), &[&gap, &format!("--until {}", first + 1)]);
@@ -361,4 +361,62 @@ async fn only_a_named_build_writes_a_backup_with_a_changed_result() {
     undo(&["--accept-build", &raft_actor::internal::build_id()]).unwrap();
     assert_refused(replay(&["--against", &old]), &["1 of 5 commands"]);
     assert_eq!(results(&replay(&["--new-version"]).unwrap()), json!([null, null, true, "22", "a"]));
+}
+
+/// Returns the words of the command that a refusal advises for a purpose.
+fn advised(refusal: &str, purpose: &str) -> Vec<String> {
+    let line = refusal.lines().find(|line| line.contains(purpose)).expect(refusal);
+    line.split('`').nth(1).expect(refusal).split(' ').map(str::to_owned).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refusal_begins_with_its_reason_and_its_command_works() {
+    let folder = Folder::new();
+    let ([_, second, _], backups) = (record(&folder, house::<Price>(), "a").await, folder.path("backups"));
+    let file = named(&backups, "log").into_iter().find(|it| last_index(it) == Some(second)).unwrap();
+    fs::create_dir(folder.path("empty")).unwrap();
+    fs::write(&file, "").unwrap();
+    for (number, (source, flags, reason, purpose)) in [
+        (&backups, &[][..], "cannot read archive/", Some("before that gap")),
+        (
+            &backups,
+            &["--until-time", "2001-01-01 00:00:00 UTC"],
+            "the times in the archive",
+            Some("that time"),
+        ),
+        (&folder.path("empty"), &["--until-time", "20010101T000000Z"], &*folder.path("empty"), None),
+        (&folder.path("absent"), &["--until-time", "20010101T000000Z"], "cannot read", None),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let out = folder.path(&format!("out{number}"));
+        let refusal = house::<Price>().run(&[&["replay", source, "--out", &out], flags].concat());
+        let refusal = refusal.unwrap_err().to_string();
+        assert!(refusal.starts_with(reason), "{refusal}");
+        if let Some(words) = purpose.map(|purpose| advised(&refusal, purpose)) {
+            house::<Price>().run(&Vec::from_iter(words.iter().map(String::as_str))).unwrap();
+            assert!(Path::new(&out).exists());
+        }
+    }
+}
+
+/// `UPDATE=1` writes a fixture that does not exist yet.
+#[tokio::test(flavor = "multi_thread")]
+async fn format_2_dates_a_quiet_period() {
+    let (folder, fixture) = (Folder::new(), FIXTURE.replace("archive-1", "archive-2"));
+    if std::env::var_os("UPDATE").is_some() && !Path::new(&fixture).exists() {
+        let node = Running::start(&folder, house::<Price>(), "data", &[]).await;
+        node.await_chain();
+        node.file([open("vase", LONG), bid("vase", "a", 100)]).await;
+        node.file([]).await;
+        std::thread::sleep(std::time::Duration::from_secs(8));
+        node.stop().await;
+        let copy = std::process::Command::new("cp").args(["-r", &folder.path("backups"), &fixture]).status();
+        assert!(copy.unwrap().success());
+    }
+    let marks = named(&fixture, "marks").pop().unwrap();
+    let end = marks.file_name().unwrap().to_str().unwrap().split('-').nth(1).unwrap();
+    let lines = house::<Price>().run(&["replay", &fixture, "--until-time", end]).unwrap();
+    assert_eq!(results(&lines), json!([null, null]));
 }
