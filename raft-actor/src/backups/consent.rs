@@ -10,7 +10,11 @@ use super::{
     overview::{Overview, Reach, Summary},
     refusal::quoted,
 };
-use crate::{entry::SnapshotMeta, node::creation::has_begun_with, types::ClusterId};
+use crate::{
+    entry::SnapshotMeta,
+    node::creation::has_begun_with,
+    types::{ClusterId, NodeId},
+};
 
 /// The backup that an operator wants to restore.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -62,7 +66,10 @@ impl Overview {
             let is_whole: bool = history.reach.as_ref().is_some_and(|it| it.last >= history.last_command);
             let is_free: bool = is_whole && self.latest().is_some_and(|it| std::ptr::eq(it, history));
             let consent: String = if is_free { String::new() } else { format!(" --despite {name}") };
-            let way = history.reach.as_ref().map_or(String::new(), |it| way_to_end(history, it, &consent));
+            let way = history
+                .reach
+                .as_ref()
+                .map_or(String::new(), |it| way_to_end(history, it, self.founder, &consent));
             format!("\n* {history}{own}{way}")
         });
         let lines: String = lines.chain(self.unreadable_lines()).collect();
@@ -104,18 +111,24 @@ impl Overview {
     }
 }
 
-fn way_to_end(history: &Summary, reach: &Reach, consent: &str) -> String {
-    let Reach { last, end, from, place, node } = reach;
+fn way_to_end(history: &Summary, reach: &Reach, founder: Option<NodeId>, consent: &str) -> String {
+    let Reach { last, is_on_founder, end, from, place, node } = reach;
+    let name = |node: Option<NodeId>| node.map_or("a node".to_owned(), |it| format!("node {it}"));
+    let (holder, founder) = (name(*node), name(founder));
     if history.last_command <= from.index || *last == from.index {
-        return format!("; to continue it, run `init --restore {from}{consent}`");
+        let copy: String = match is_on_founder {
+            true => String::new(),
+            false => format!("copy that backup from `backup_to` of {holder} to that of {founder}, and "),
+        };
+        return format!("; to continue it, {copy}run `init --restore {from}{consent}`");
     }
     let until: String = if last < end { format!(" --until {}", last.next()) } else { String::new() };
-    let machine: String =
-        node.filter(|_| !place.contains("://")).map_or(String::new(), |it| format!(" where node {it} runs"));
+    let copy: String = if *is_on_founder { String::new() } else { format!("copy the file to {founder}, ") };
     let file: String = format!("cluster{}-entry{last}.backup", history.cluster.0);
     format!(
-        "; its log archive has commands that no backup has; to keep them, run your program{machine} with \
-         `replay {} --from {from}{until} --out {file}`, and then `init --restore {file}{consent}`",
+        "; its log archive has commands that no backup has; to keep them, run your program on the machine of \
+         {holder} with `replay {} --from {from}{until} --out {file}`, {copy}and there run `init --restore \
+         {file}{consent}`",
         quoted(place)
     )
 }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures_util::{TryStreamExt, future::join_all, stream::BoxStream};
 use tokio::sync::oneshot;
 
+use super::name::prefix;
 use crate::{
     backup::{BackupReader, Header},
     entry::SnapshotView,
@@ -74,7 +75,10 @@ impl<T> Found<T> {
         result.map(Found::Readable).or_else(|error| match error.kind() {
             ErrorKind::NotFound => Ok(Found::Missing),
             ErrorKind::InvalidData | ErrorKind::PermissionDenied => Ok(Found::Unreadable(error)),
-            kind => Err(io::Error::new(kind, format!("cannot read {file}: {error}"))),
+            kind => Err(io::Error::new(
+                kind,
+                format!("cannot read {file}: {error}; if only this file keeps failing, move it away"),
+            )),
         })
     }
 
@@ -130,6 +134,14 @@ impl Files {
         result.await.map_err(io::Error::other)?
     }
 
+    /// A revoked key looks like a file of another user, but then a listing fails, too.
+    pub(super) async fn judge<T>(&self, file: &str, result: io::Result<T>) -> io::Result<Found<T>> {
+        if result.as_ref().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
+            self.destination.list(&prefix(None), "").try_next().await?;
+        }
+        Found::of(file, result)
+    }
+
     /// Reads several files at once. The results have the order of `names`.
     pub(super) async fn read_all<N: fmt::Display + Copy + Send + Sync + 'static, T: Send + 'static>(
         &self,
@@ -142,7 +154,7 @@ impl Files {
             let one = |name: N| async move {
                 let file: String = name.to_string();
                 let result = self.read(&file, move |source| read(name, source)).await;
-                Found::of(&file, result).map(|found| (name, found))
+                self.judge(&file, result).await.map(|found| (name, found))
             };
             let reads = Vec::from_iter(some.iter().copied().map(one));
             all.extend(join_all(reads).await.into_iter().collect::<io::Result<Vec<_>>>()?);

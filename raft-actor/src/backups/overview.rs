@@ -56,6 +56,8 @@ pub(super) struct Newest {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Reach {
     pub(super) last: LogIndex,
+    /// Only the founder of a cluster reads its backup.
+    pub(super) is_on_founder: bool,
     /// The end of all files in that place.
     pub(super) end: LogIndex,
     pub(super) from: Name,
@@ -98,6 +100,7 @@ impl Summary {
             newest,
             reach: reach.map(|(it, last)| Reach {
                 last,
+                is_on_founder: false,
                 end,
                 from: it.name,
                 place: place.to_owned(),
@@ -138,6 +141,7 @@ impl fmt::Display for Summary {
 /// The histories in `backup_to`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Overview {
+    pub(super) founder: Option<NodeId>,
     /// The one with the latest dates is first.
     pub(super) histories: Vec<Summary>,
     /// The backups that may be of any history, each with its date and its error.
@@ -145,6 +149,11 @@ pub struct Overview {
 }
 
 impl Overview {
+    /// Collects what the nodes have found, for a cluster that this one would found.
+    pub fn for_founder(founder: NodeId) -> Overview {
+        Overview { founder: Some(founder), ..Overview::default() }
+    }
+
     /// Reads the whole destination. `now` is in seconds since 1970.
     pub async fn read(files: &Files, has_archive: bool, now: u64) -> io::Result<Overview> {
         let (catalog, place) = (Catalog::of_all(files, has_archive).await?, files.destination.to_string());
@@ -162,7 +171,11 @@ impl Overview {
         let mut overview = Overview::default();
         overview.add(
             None,
-            Overview { histories, unreadable: catalog.unreadable.into_iter().map(dated).collect() },
+            Overview {
+                founder: None,
+                histories,
+                unreadable: catalog.unreadable.into_iter().map(dated).collect(),
+            },
         );
         Ok(overview)
     }
@@ -170,7 +183,7 @@ impl Overview {
     /// Adds what a node has found. It may have a directory of its own.
     pub fn add(&mut self, node: Option<NodeId>, other: Overview) {
         for mut joined in other.histories {
-            joined.reach.iter_mut().for_each(|reach| reach.node = node);
+            joined.reach.iter_mut().for_each(|it| (it.node, it.is_on_founder) = (node, node == self.founder));
             self.histories.retain(|known| {
                 let is_same: bool = known.cluster == joined.cluster && joined.lineage.admit(&known.lineage);
                 if is_same {

@@ -113,7 +113,7 @@ impl Drawn {
         let covers = |windows: &[RangeInclusive<u64>]| windows.iter().any(|it| it.contains(&time));
         let last = match replay(site, share, Some(from), Target::Time(time)).await {
             Ok(playback) => last_of(&playback),
-            Err(it) if it.reason.starts_with("no node has noted") && covers(&self.unmarked) => {
+            Err(it) if it.reason.starts_with("no file here has the times") && covers(&self.unmarked) => {
                 return self.count("a time without marks");
             }
             Err(it) if it.reason.contains("clock") && covers(&self.misdated) => {
@@ -134,13 +134,17 @@ impl Drawn {
         self.count("a time");
     }
 
-    /// One failed call gives neither a gap, nor damage, nor another advice of `init`.
+    /// A failed call or a revoked key gives neither a gap, nor damage, nor another advice of `init`.
     async fn check_outage(&mut self, site: &Site, share: &Share, from: Name, target: Target) {
         let (intact, failing) = (share.copy(), share.copy());
         replay(site, &intact, Some(from), target).await.unwrap();
-        failing.contents().failing_call = Some(1 + site.draw(intact.contents().calls));
+        let call = Some(1 + site.draw(intact.contents().calls));
+        match site.draw(2) {
+            0 => failing.contents().failing_call = call,
+            _ => failing.contents().denied_from = call,
+        }
         if let Err(Refusal { reason, ways }) = replay(site, &failing, Some(from), target).await {
-            assert!(reason.ends_with(OUTAGE) && ways.iter().all(|it| it.target.is_none()), "{reason}");
+            assert!(reason.contains(OUTAGE) && ways.iter().all(|it| it.target.is_none()), "{reason}");
             self.count("an outage");
         }
         let (intact, failing, now) = (share.copy(), share.copy(), site.now() / 1000);

@@ -31,6 +31,8 @@ pub(super) struct Contents {
     pub(super) is_read_only: bool,
     /// Only the call with this number fails.
     pub(super) failing_call: Option<u64>,
+    /// All calls from this one on lack the permission.
+    pub(super) denied_from: Option<u64>,
     pub(super) calls: u64,
 }
 
@@ -71,6 +73,9 @@ impl Share {
         }
         let mut contents = self.contents();
         contents.calls += 1;
+        if contents.denied_from.is_some_and(|first| contents.calls >= first) {
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, OUTAGE));
+        }
         match percent < contents.failure_percent || contents.failing_call == Some(contents.calls) {
             true => Err(io::Error::other(OUTAGE)),
             false => Ok(()),

@@ -28,6 +28,9 @@ use super::{
 /// The size of every part but the last, and so the memory that an upload needs. S3 allows 10,000 parts.
 const PART_BYTES: usize = 16 << 20;
 
+/// A smaller file gets the timeout of other requests.
+const SMALL_BYTES: usize = 1 << 20;
+
 /// The timeout for one attempt to upload a part. It suffices for 0.25 Mbit/s.
 const PART_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -175,9 +178,11 @@ impl Folder for Bucket {
         let first: Bytes = parts.next().transpose()?.unwrap_or_default();
         if first.len() < PART_BYTES {
             let path: Path = self.path(name)?;
-            return self
-                .with_any_checksum(|store| self.wait_long(store.put(&path, first.clone().into())))
-                .map(drop);
+            let put = |store: &AmazonS3| match store.put(&path, first.clone().into()) {
+                request if first.len() < SMALL_BYTES => self.wait(request),
+                request => self.wait_long(request),
+            };
+            return self.with_any_checksum(put).map(drop);
         }
         let mut upload = self.with_any_checksum(|store| self.begin(store, name, &first))?;
         drop(first);

@@ -286,7 +286,7 @@ async fn history_of(
         Origin::Scheduled(_) => files.read(&name, |source| header((), source)).await,
         Origin::File(path) => BackupReader::open(path).map(|it| it.header().clone()),
     };
-    match Found::of(&name, read)? {
+    match files.judge(&name, read).await? {
         Found::Readable(it) => {
             Ok((it.snapshot.last.index, catalog.take(it.cluster_id, &it.snapshot.membership)))
         }

@@ -93,7 +93,12 @@ impl Timeline {
         let near = self.marks[place..].iter().take_while(|it| !is_before(time_ms, it.from_ms));
         let index_max: Option<LogIndex> = near.filter(|it| it.from_ms <= time_ms).map(|it| it.index).last();
         if place == 0 && index_max.is_none() {
-            return Err(Undated::Before(next.from_ms));
+            let is_contradicted: bool = self.earliest[0] <= time_ms;
+            return Err(if is_contradicted {
+                Undated::Clocks(next.index)
+            } else {
+                Undated::Before(next.from_ms)
+            });
         }
         match place.checked_sub(1).filter(|_| next.from_ms > time_ms).map(|it| self.marks[it]) {
             None => Ok(Moment { mark: next, index_max, distant_next: None }),

@@ -249,6 +249,7 @@ impl Upload<'_> {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(failed(error)),
             _ => {}
         }
+        (self.files.report)("saving", 1, 2);
         if let Err(error) = self.files.read(&file, move |source| verify(name, source)).await {
             if error.kind() == ErrorKind::InvalidData {
                 destination.delete(&file).await.map_err(failed)?;
@@ -256,7 +257,7 @@ impl Upload<'_> {
             return Err(failed(error));
         }
         tracing::debug!(target: LOG_TARGET, file, bytes = size, "archived log entries");
-        (self.files.report)("saving", 1, 1);
+        (self.files.report)("saving", 2, 2);
         {
             let mut state = self.archiver.state();
             state.saved_ms = end_ms.or(state.saved_ms);

@@ -215,7 +215,7 @@ impl Nodes {
             }
             None => (node, shared.process.histories().await),
         };
-        let mut all = Overview::default();
+        let mut all = Overview::for_founder(founder);
         for (node, found) in join_all(self.candidacies().map(|(node, _)| ask(node))).await {
             all.add(Some(node), found?);
         }

@@ -80,10 +80,9 @@ impl Archive {
     }
 
     /// Lets the next [`Archive::begin`] choose a backup that contains an entry. Returns whether there is one
-    /// that the playback could use, and the operator has named none.
+    /// that the playback could use.
     pub fn begins_after(&mut self, index: LogIndex, playback: &Playback) -> bool {
-        let can: bool =
-            self.named.is_none() && self.starts.iter().any(|it| (index..=playback.last).contains(&it.0));
+        let can: bool = self.starts.iter().any(|it| (index..=playback.last).contains(&it.0));
         self.starts.retain(|it| !can || it.0 >= index);
         can
     }
@@ -135,7 +134,7 @@ impl Archive {
                 Err(error) => Err(error),
             },
         };
-        match Found::of(&name, result)? {
+        match self.files.judge(&name, result).await? {
             Found::Readable(Ok(header)) => Ok(Ok(header)),
             Found::Readable(Err(error)) => {
                 let refusal =

@@ -62,8 +62,9 @@ impl Archive {
             let file = self.file_after(last).await?.ok_or_else(|| self.gap_after(last, last))?;
             if file.1.iter().filter(|it| it.id.index > last && it.id.index <= next.index).any(is_command) {
                 let refusal = Refusal::from(format!(
-                    "no node has noted the times of the entries from {} to {}, between {} and {}, as after a \
-                     crash, a stop, an election or a step of the clock",
+                    "no file here has the times of the entries from {} to {}, between {} and {}, as after a \
+                     crash, a stop, an election or a step of the clock; if each node has its own directory, \
+                     use that of a node that ran then",
                     mark.index.next(),
                     next.index,
                     shown_time(mark.to_ms),
@@ -91,10 +92,13 @@ fn refuse(undated: Undated) -> Refusal {
                 format!("the archive {end}; running nodes add later times within `archive_interval`");
             Refusal::from(reason).or_stop("for its last entry", Target::End)
         }
-        Undated::Clocks(index) => Refusal::from(format!(
-            "a clock has jumped or the clocks disagree, because the times near entry {index} contradict each \
-             other; find your entry in the list of commands, and pass its index with --until; if one node \
-             has had a wrong clock, you can instead move the files with its number out of `archive`"
-        )),
+        Undated::Clocks(index) => {
+            let refusal = Refusal::from(format!(
+                "a clock has jumped or the clocks disagree, because the times near entry {index} contradict \
+                 each other; find your entry in the list of commands, or move the files of a node with a \
+                 wrong clock out of `archive`"
+            ));
+            refusal.or_stop("to stop before that entry, or another", Target::Until(index.0))
+        }
     }
 }

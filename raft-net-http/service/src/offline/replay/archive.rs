@@ -115,7 +115,7 @@ impl Replay<'_> {
             playback =
                 archive.begin(playback.replayer, last, &check).await.map_err(|it| options.refuse(it))?;
             archive.warnings.push(format!(
-                "an earlier build has given entry {index} another result, so the list continues after {}",
+                "an earlier build has given entry {index} another result, so the replay continues after {}",
                 playback.origin
             ));
         }
