@@ -60,7 +60,7 @@ fn init_restores_from_a_bucket_and_leaves_no_download() {
             let mut cluster = place.cluster(subcommand, 3, &["--join", "--cluster-id=2"]);
             cluster.nodes().for_each(|node| cluster.start(node));
             let refusal = raftctl(&cluster, "init").unwrap_err();
-            let last = refusal.rsplit(' ').next().unwrap();
+            let last = refusal.rsplit(' ').next().unwrap().trim_end_matches('`');
             assert_eq!(
                 raftctl(&cluster, &format!("init --restore {last}")).unwrap(),
                 "created the cluster\n"

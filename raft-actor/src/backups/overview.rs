@@ -1,6 +1,6 @@
 //! Describes the histories for an operator, also those in the directories of several nodes.
 
-use std::{fmt, io};
+use std::{cmp::Reverse, fmt, io};
 
 use serde::{Deserialize, Serialize};
 
@@ -193,7 +193,7 @@ impl Overview {
             });
             self.histories.push(joined);
         }
-        self.histories.sort_by(|one, other| other.recency().cmp(&one.recency()));
+        self.histories.sort_by_key(|it| Reverse(it.recency()));
         self.unreadable.extend(other.unreadable);
         self.unreadable.sort_by_key(|(name, ..)| (name.seconds, *name));
         self.unreadable.dedup_by_key(|(name, ..)| *name);

@@ -221,7 +221,9 @@ fn with_local_directories_a_backup_closes_the_gap_of_a_node_and_a_clean_stop_sav
     // Marks that are closer together count as exact enough.
     std::thread::sleep(Duration::from_secs(3));
     site.start(3);
-    wait_until(TIMEOUT, "the notice", || site.repeat("status").contains("Node 3: The log archive has a gap"));
+    wait_until(TIMEOUT, "the notice", || {
+        site.repeat("status").contains("Node 3: The log archive has a gap before")
+    });
     site.repeat("health");
     site.write(2);
     (1..=3).for_each(|node| assert!(site.processes.signal(node, "TERM").success()));

@@ -5,6 +5,7 @@ mod playback;
 mod times;
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     iter,
     path::PathBuf,
@@ -310,7 +311,7 @@ fn only_history(
     }
     let summary = |history| Some((Summary::of(history, &place, now)?, history));
     let mut all: Vec<(Summary, &History)> = catalog.histories.iter().filter_map(summary).collect();
-    all.sort_by(|one, other| other.0.recency().cmp(&one.0.recency()));
+    all.sort_by_key(|(summary, _)| Reverse(summary.recency()));
     let mut refusal = Refusal::from(match all.len() {
         0 if catalog.unreadable.is_empty() => format!("{place} has no backup; if it is a share, mount it"),
         0 | 1 => format!("{place} has no readable backup from which the log archive continues"),

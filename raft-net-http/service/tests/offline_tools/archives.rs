@@ -406,17 +406,17 @@ async fn a_refusal_begins_with_its_reason_and_its_command_works() {
 async fn format_2_dates_a_quiet_period() {
     let (folder, fixture) = (Folder::new(), FIXTURE.replace("archive-1", "archive-2"));
     if std::env::var_os("UPDATE").is_some() && !Path::new(&fixture).exists() {
-        let node = Running::start(&folder, house::<Price>(), "data", &[]).await;
+        let node = Running::start(&folder, house::<Price>(), "data", &[("archive_interval", "1s")]).await;
         node.await_chain();
-        node.file([open("vase", LONG), bid("vase", "a", 100)]).await;
-        node.file([]).await;
+        // An open lot has a deadline, for which the leader keeps adding entries.
+        node.file([bid("no lot", "a", 100)]).await;
         std::thread::sleep(std::time::Duration::from_secs(8));
-        node.stop().await;
         let copy = std::process::Command::new("cp").args(["-r", &folder.path("backups"), &fixture]).status();
         assert!(copy.unwrap().success());
+        node.stop().await;
     }
     let marks = named(&fixture, "marks").pop().unwrap();
     let end = marks.file_name().unwrap().to_str().unwrap().split('-').nth(1).unwrap();
-    let lines = house::<Price>().run(&["replay", &fixture, "--until-time", end]).unwrap();
-    assert_eq!(results(&lines), json!([null, null]));
+    let lines = values(&house::<Price>().run(&["replay", &fixture, "--until-time", end]).unwrap());
+    assert_eq!(lines.iter().filter(|line| line["command"].is_object()).count(), 1);
 }

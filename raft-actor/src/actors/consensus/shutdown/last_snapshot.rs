@@ -73,6 +73,6 @@ impl Consensus {
         let (_in_progress, ended) = oneshot::channel();
         let slots = self.snapshot_share.as_ref().map(|share| share.limits.writes.clone());
         self.actors.applier.send(ToApplier::LastSnapshot(LastSnapshot { keeps, until, slots, _in_progress }));
-        Some(async move { drop(timeout(&*runtime, until.since(now), ended).await) })
+        Some(async move { _ = timeout(&*runtime, until.since(now), ended).await })
     }
 }
