@@ -158,7 +158,7 @@ fn a_restore_needs_consent_to_lose_data(subcommand: &'static str) {
     wipe(&mut cluster, &[1, 2, 3]);
     let last_word = |text: String| text.rsplit(' ').next().unwrap().trim_end_matches('`').to_owned();
     let last = backdate_the_latest(&share);
-    assert_eq!(last_word(refusal(&cluster, "init", "backups of an earlier cluster")), last);
+    assert_eq!(last_word(refusal(&cluster, "init", "directories:\n* cluster 1 from ")), last);
     assert_eq!(last_word(refusal(&cluster, &format!("init --restore {early}"), "a later state")), last);
     refusal(&cluster, &format!("init --restore {early}.missing"), "No such file");
     let damaged = cluster.path("damaged");

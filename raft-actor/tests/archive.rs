@@ -272,7 +272,7 @@ impl Run {
 fn run(seed: u64) -> BTreeMap<&'static str, u64> {
     APPLIED.take();
     simulate(seed, async |simulator| {
-        let (has_store, is_shared) = (seed % 2 == 0, seed % 3 > 0);
+        let (has_store, is_shared) = (seed.is_multiple_of(2), !seed.is_multiple_of(3));
         println!("seed {seed}, store: {has_store}, shared: {is_shared}");
         let site = Site::new(&simulator, has_store, is_shared);
         let mut run = Run { site, is_shared, drawn: Drawn::default(), abandoned: Vec::new() };
@@ -319,6 +319,26 @@ fn a_repair_that_fails_raises_the_alarm_until_one_works() {
         run.on_shares(|it| it.is_read_only = false);
         run.settle().await;
         run.drawn.check_claims(&run.site).await;
+    });
+}
+
+#[test]
+fn a_slow_listing_ends_the_claim_but_delays_no_upload() {
+    APPLIED.take();
+    simulate(first_seed(), async |simulator| {
+        let site = Site::new(&simulator, false, true);
+        let mut run = Run { site, is_shared: true, drawn: Drawn::default(), abandoned: Vec::new() };
+        run.site.create(None).await;
+        run.settle().await;
+        run.site.clients.are_active.store(true, Relaxed);
+        run.on_shares(|it| it.stalls_listings = true);
+        run.site.wait(ARCHIVE_INTERVAL * 15).await;
+        for claim in run.site.running.values().map(|it| it.backups.archive().unwrap()) {
+            assert!(claim.start_seconds.is_none() && claim.unsaved_seconds <= 3, "{claim:?}");
+        }
+        run.on_shares(|it| it.stalls_listings = false);
+        run.settle().await;
+        assert!(run.site.running.values().all(|it| it.backups.notices().is_empty()));
     });
 }
 

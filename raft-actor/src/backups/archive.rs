@@ -4,7 +4,7 @@
 //! the files of one node close the gaps of another. A backup and the unbroken chain of files after it give
 //! the state at any later entry.
 //!
-//! A node has two tasks. [`upload`] waits for as long as the destination wants. [`watch`] never touches the
+//! A node has two tasks. [`upload`], with its [`survey`]s, waits for as long as the destination wants. [`watch`] never touches the
 //! destination, so it can note the times of entries and raise alarms meanwhile.
 
 pub(super) mod coverage;
@@ -28,6 +28,9 @@ use crate::{node::archive::BackupNode, runtime::SharedRuntime, types::ClusterId}
 
 /// How often both tasks look at the node.
 const TICK: Duration = Duration::from_millis(250);
+
+/// The longest pause after an error.
+const RETRY_MAX: Duration = Duration::from_secs(10);
 
 /// What the tasks of a node share.
 pub(super) struct Archiver {

@@ -76,10 +76,10 @@ impl Overview {
         Err(match restore {
             None => format!(
                 "`backup_to` has backups of an earlier cluster, so check that the nodes use the right data \
-                 directories:{lines}\nto begin without any of that data, run `init --despite {name}`"
+                 directories:{lines}\n* to begin without any of that data, run `init --despite {name}`"
             ),
             Some((backup, _)) => format!(
-                "`backup_to` may have a later state than this backup:{lines}\nto restore the chosen one anyway, \
+                "`backup_to` may have a later state than this backup:{lines}\n* to restore the chosen one anyway, \
                  run `init --restore {} --despite {name}`",
                 quoted(backup)
             ),

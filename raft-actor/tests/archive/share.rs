@@ -29,6 +29,7 @@ pub(super) struct Contents {
     pub(super) failure_percent: u64,
     pub(super) is_stalled: bool,
     pub(super) is_read_only: bool,
+    pub(super) stalls_listings: bool,
     /// Only the call with this number fails.
     pub(super) failing_call: Option<u64>,
     /// All calls from this one on lack the permission.
@@ -103,6 +104,9 @@ impl Destination for Share {
         let first = (prefix.to_owned(), Some(start.max(prefix).to_owned()));
         let pages = stream::try_unfold(first, move |(prefix, start)| async move {
             let Some(start) = start else { return Ok(None) };
+            while let Some(runtime) = self.runtime.as_ref().filter(|_| self.contents().stalls_listings) {
+                sleep(&**runtime, Duration::from_millis(100)).await;
+            }
             self.travel().await?;
             let contents = self.contents();
             let mut names =

@@ -66,7 +66,7 @@ pub(crate) fn run(
     };
     drop(running);
     replace_line("", json);
-    let created = created?;
+    let created = created.map_err(with_lines)?;
     if json {
         return print_json(&created, out);
     }
@@ -76,6 +76,14 @@ pub(crate) fn run(
         "{}",
         if created.is_new { "created the cluster" } else { "the cluster already exists" }
     )?)
+}
+
+/// The client escapes the line breaks in a list of histories or problems.
+fn with_lines(mut error: ClientError) -> ClientError {
+    if let ClientError::Refused { message, .. } | ClientError::Unknown { message, .. } = &mut error {
+        *message = message.replace("\\n* ", "\n* ");
+    }
+    error
 }
 
 /// Listing a large archive and copying a large backup take minutes.

@@ -119,7 +119,7 @@ pub(super) fn unix_seconds() -> u64 {
 ///
 /// # Errors
 ///
-/// The URL is invalid.
+/// The URL is invalid, or `place` is the directory of the log archive.
 pub fn backup_files(place: &Path) -> Result<Option<Files>, String> {
     let is_backup = |entry: fs::DirEntry| Name::parse(&entry.file_name().to_string_lossy()).is_some();
     let has_backups = || place.read_dir().is_ok_and(|entries| entries.flatten().any(is_backup));
@@ -129,6 +129,9 @@ pub fn backup_files(place: &Path) -> Result<Option<Files>, String> {
         Some(url) => Location::parse(url)?,
         None if !has_log && (place.join(ARCHIVE).is_dir() || has_backups() || is_empty()) => {
             Location::Directory(place.to_owned())
+        }
+        None if !has_log && place.ends_with(ARCHIVE) && place.is_dir() => {
+            return Err(format!("{} is only the log archive; name the directory above it", place.display()));
         }
         None => return Ok(None),
     };

@@ -52,6 +52,10 @@ pub(crate) struct State {
     /// Those that no file with entries has yet.
     marks: VecDeque<Mark>,
     pub(super) error: Option<String>,
+    pub(super) survey_error: Option<String>,
+    /// The index of the oldest backup, and the size of the newest one.
+    pub(super) oldest_backup: LogIndex,
+    pub(super) backup_bytes: u64,
     start: Option<Start>,
     /// The index of the newest backup that any survey has found.
     newest_backup: Option<LogIndex>,
@@ -148,10 +152,17 @@ impl State {
         self.is_broken = is_due && (self.is_broken || is_over(self.repair_ended, grace));
     }
 
-    /// Judges the files of all nodes in this history. `time_ms` dates its oldest usable backup.
-    pub(super) fn survey(&mut self, history: &History, time_ms: Option<u64>, began: Time) {
+    /// Returns the entry that a listing must reach if it has begun at the position `before`. It can miss later
+    /// files, but not a later gap.
+    pub(super) fn required(&self, before: LogIndex) -> LogIndex {
+        before.max(self.gap_end).min(self.position())
+    }
+
+    /// Judges whether the files of all nodes reach `end`. `time_ms` dates the oldest usable backup.
+    pub(super) fn survey(&mut self, history: &History, end: LogIndex, time_ms: Option<u64>, began: Time) {
         // A new backup is usually ahead of the files. The log still has those entries, so they are no gap.
-        let (coverage, end) = (history.coverage(), self.position());
+        let coverage = history.coverage();
+        self.oldest_backup = history.backups.first().map_or(LogIndex(0), |it| it.name.index);
         let newest: Option<LogIndex> = history.backups.last().map(|it| it.name.index);
         self.newest_backup = self.newest_backup.max(newest);
         let Some(oldest) = history.oldest_reaching(end).filter(|_| newest == self.newest_backup) else {
@@ -237,7 +248,10 @@ impl State {
     }
 
     fn cause(&self) -> String {
-        self.error.as_ref().map_or(String::new(), |error| format!(" ({error})"))
+        self.error
+            .as_ref()
+            .or(self.survey_error.as_ref())
+            .map_or(String::new(), |error| format!(" ({error})"))
     }
 }
 

@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, io, time::Duration};
 
 use super::{
-    Archiver,
+    Archiver, RETRY_MAX, TICK,
     coverage::Coverage,
     file::read_head,
     name::{FileName, Writer},
@@ -14,11 +14,16 @@ use super::{
 };
 use crate::{
     backups::{
+        LOG_TARGET,
         catalog::{Catalog, History, list_archive, list_backups},
         destination::{Files, Found, header},
+        lineage::is_unrecorded,
         name::Name,
     },
     membership::Membership,
+    node::AnyNode,
+    runtime::sleep,
+    status::Status,
     types::{LogIndex, Time},
 };
 
@@ -27,6 +32,8 @@ const DATING_FILES: usize = 8;
 
 #[derive(Default)]
 pub(super) struct Surveys {
+    /// Known after the first survey.
+    pub(super) writer: Option<Writer>,
     /// When the last one has begun, and how long it has taken.
     last: (Time, Duration),
     full_due: Time,
@@ -47,8 +54,28 @@ struct Known {
 }
 
 impl Surveys {
+    /// Never ends. A listing can take minutes, so this runs beside the uploads.
+    pub(super) async fn repeat(&mut self, archiver: &Archiver, files: &Files) {
+        loop {
+            sleep(&*archiver.runtime, TICK).await;
+            if !self.is_due(archiver) || archiver.node.0.has_stopped() {
+                continue;
+            }
+            let error: Option<String> = self.run(archiver, files).await.err().map(|it| it.to_string());
+            let before: Option<String> = std::mem::replace(&mut archiver.state().survey_error, error.clone());
+            let Some(error) = error else { continue };
+            if before.is_none() {
+                let to: String = files.destination.to_string();
+                tracing::warn!(target: LOG_TARGET, to, error, "cannot check the log archive; the node retries");
+            }
+            archiver.state().needs_survey = true;
+            let pause: Duration = archiver.state().interval.min(RETRY_MAX);
+            sleep(&*archiver.runtime, pause).await;
+        }
+    }
+
     /// A survey begins early enough to end before the claim of the last one.
-    pub(super) fn is_due(&self, archiver: &Archiver) -> bool {
+    fn is_due(&self, archiver: &Archiver) -> bool {
         let ((began, took), now, state) = (self.last, archiver.runtime.now(), archiver.state());
         let pause: Duration = match state.doubt {
             Some(_) => state.interval,
@@ -57,28 +84,50 @@ impl Surveys {
         state.needs_survey || now.since(began) >= pause.max(state.interval) || now >= self.full_due
     }
 
-    /// Returns the size of the newest backup, or 0.
-    pub(super) fn backup_bytes(&self) -> u64 {
-        self.known.as_ref().map_or(0, |known| known.bytes)
+    pub(super) async fn run(&mut self, archiver: &Archiver, files: &Files) -> io::Result<()> {
+        let status: Status = archiver.node.0.status().await;
+        // A cluster that is new, restored or recovered must first settle on its history.
+        let is_new: bool = status.applied_index.0 == 0 || is_unrecorded(&status, &status.membership);
+        if is_new || matches!(archiver.node.read_applied(status.applied_index, 0).await, Ok(None)) {
+            return Ok(());
+        }
+        let (began, mut position): (Time, LogIndex) = (archiver.runtime.now(), archiver.state().position());
+        (self.last.0, archiver.state().needs_survey) = (began, false);
+        let names: Vec<Name> = list_backups(files, Some(archiver.cluster)).await?;
+        let is_sure: bool = archiver.state().doubt.is_none() && began < self.full_due;
+        if self.has_newest(files).await? && is_sure && self.reaches(files, &names, position).await? {
+            archiver.state().confirm(began);
+            self.last.1 = archiver.runtime.now().since(began);
+            return Ok(());
+        }
+        self.full_due = began;
+        let history: History = self.look(archiver, files, names, &status.membership).await?;
+        if self.writer.is_none() {
+            self.writer = Some(resume(archiver, &status, &history));
+            position = archiver.state().position();
+        }
+        let end: LogIndex = archiver.state().required(position);
+        let time_ms: Option<u64> = match history.oldest_reaching(end) {
+            Some(oldest) => first_time(files, &history, oldest.index).await?,
+            None => None,
+        };
+        let (took, mut state) = (archiver.runtime.now().since(began), archiver.state());
+        state.survey(&history, end, time_ms, began);
+        // A gap may have appeared during the last reads.
+        state.needs_survey |= state.required(position) > end;
+        state.backup_bytes = self.known.as_ref().map_or(0, |known| known.bytes);
+        self.last.1 = took;
+        self.full_due = began.after(archiver.schedule.interval.saturating_sub(took * 2).max(took * 2));
+        Ok(())
     }
 
-    /// Returns the history after a full survey. The caller must pass it to [`Surveys::judge`].
-    pub(super) async fn look(
+    async fn look(
         &mut self,
         archiver: &Archiver,
         files: &Files,
+        names: Vec<Name>,
         members: &Membership,
-    ) -> io::Result<Option<History>> {
-        let began: Time = archiver.runtime.now();
-        self.last.0 = began;
-        let names: Vec<Name> = list_backups(files, Some(archiver.cluster)).await?;
-        let is_sure: bool = archiver.state().doubt.is_none() && began < self.full_due;
-        if self.has_newest(files).await? && is_sure && self.is_unchanged(archiver, files, &names).await? {
-            archiver.state().confirm(began);
-            self.last.1 = archiver.runtime.now().since(began);
-            return Ok(None);
-        }
-        self.full_due = began;
+    ) -> io::Result<History> {
         let mut catalog = Catalog::default();
         catalog.add_backups(files, &names).await?;
         catalog.add_archive(files, archiver.cluster, members).await?;
@@ -92,26 +141,7 @@ impl Surveys {
             let bytes: u64 = files.destination.size(&newest.to_string()).await?;
             self.known = Some(Known { names, newest, bytes, since, writers });
         }
-        Ok(Some(history))
-    }
-
-    pub(super) async fn judge(
-        &mut self,
-        archiver: &Archiver,
-        files: &Files,
-        history: &History,
-    ) -> io::Result<()> {
-        let oldest: Option<Name> = history.oldest_reaching(archiver.state().position());
-        let time_ms: Option<u64> = match oldest {
-            Some(oldest) => first_time(files, history, oldest.index).await?,
-            None => None,
-        };
-        let began: Time = self.last.0;
-        archiver.state().survey(history, time_ms, began);
-        self.last.1 = archiver.runtime.now().since(began);
-        self.full_due =
-            began.after(archiver.schedule.interval.saturating_sub(self.last.1 * 2).max(self.last.1 * 2));
-        Ok(())
+        Ok(history)
     }
 
     async fn has_newest(&mut self, files: &Files) -> io::Result<bool> {
@@ -125,12 +155,29 @@ impl Surveys {
         Ok(size == bytes && header.readable().is_some())
     }
 
-    async fn is_unchanged(&self, archiver: &Archiver, files: &Files, names: &[Name]) -> io::Result<bool> {
+    /// Returns whether the backups are unchanged, and the files continue the newest one up to `end`.
+    async fn reaches(&self, files: &Files, names: &[Name], end: LogIndex) -> io::Result<bool> {
         let Some(known) = self.known.as_ref().filter(|it| it.names == names) else { return Ok(false) };
-        let mut later: Vec<FileName> = list_archive(files, Some((archiver.cluster, known.since))).await?;
+        let mut later: Vec<FileName> = list_archive(files, Some((known.newest.cluster, known.since))).await?;
         later.retain(|name| known.writers.contains(&name.writer));
-        Ok(Coverage::of(&later).end_from(known.newest.index) >= archiver.state().position())
+        Ok(Coverage::of(&later).end_from(known.newest.index) >= end)
     }
+}
+
+/// Finds the entry after which this node continues to archive.
+fn resume(archiver: &Archiver, status: &Status, history: &History) -> Writer {
+    let (cluster, genesis) = (archiver.cluster, status.membership.genesis());
+    let writer = Writer { cluster, genesis, node: status.id, incarnation: status.incarnation };
+    let own = history.files.iter().filter(|it| it.writer == writer && it.has_entries());
+    // A repair can have shortened the log.
+    let saved: Option<LogIndex> = own.map(|it| it.last.min(status.last_log_id.index)).max();
+    let mut state = archiver.state();
+    state.saved = saved.unwrap_or_default().max(status.first_index.previous());
+    archiver.node.record_archived(state.saved);
+    if history.files.is_empty() {
+        state.ask_for_first_backup(archiver.runtime.now());
+    }
+    writer
 }
 
 /// Returns the earliest saved time at which the log had an entry.

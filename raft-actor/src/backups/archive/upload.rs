@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 
 use super::{
-    Archiver, TICK,
+    Archiver, RETRY_MAX, TICK,
     file::{Batch, verify},
     name::{FileName, Writer},
     survey::Surveys,
@@ -22,14 +22,11 @@ use super::{
 use crate::{
     backups::{
         LOG_TARGET,
-        catalog::History,
         destination::{Content, Files},
-        lineage::is_unrecorded,
     },
     node::archive::AppliedEntries,
     runtime::{sleep, until},
     shutdown::ActorGuard,
-    status::Status,
     types::{LogIndex, Time},
 };
 
@@ -39,18 +36,13 @@ const FILE_BYTES: usize = 8 << 20;
 /// The log stores no writes while it reads.
 const READ_BYTES: u64 = 256 << 10;
 
-/// The longest pause after an error.
-const RETRY_MAX: Duration = Duration::from_secs(10);
-
 /// How long a shutdown waits for a destination that makes no progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 struct Upload<'a> {
     archiver: &'a Archiver,
     files: Files,
-    /// Known after the first survey.
-    writer: Option<Writer>,
-    surveys: Surveys,
+    pause: Duration,
     /// The entries so far, and when they must be saved.
     batch: Option<(Batch, Time)>,
     /// Whether the log has entries from before this start, whose age is unknown.
@@ -80,8 +72,7 @@ pub(super) async fn run(archiver: Arc<Archiver>, files: Files, _guard: ActorGuar
     let mut upload = Upload {
         archiver: &archiver,
         files: files.reporting(move |_, _, _| noted.store(clock.now().0, Ordering::Relaxed)),
-        writer: None,
-        surveys: Surveys::default(),
+        pause: TICK,
         batch: None,
         has_old_entries: true,
         pending: None,
@@ -112,48 +103,68 @@ pub(super) async fn run(archiver: Arc<Archiver>, files: Files, _guard: ActorGuar
 }
 
 impl Upload<'_> {
-    /// Ends when a stopped node has nothing left to save.
+    /// Ends when a stopped node has nothing left to save. Only the first survey delays the uploads.
     async fn run(&mut self) {
-        let Archiver { node, runtime, .. } = self.archiver;
-        let mut pause: Duration = TICK;
-        loop {
-            let is_stopping: bool = node.last_to_archive().is_some();
-            let result: io::Result<bool> = self.step(is_stopping).await;
-            let error: Option<String> = result.as_ref().err().map(io::Error::to_string);
-            let before: Option<String> = std::mem::replace(&mut self.archiver.state().error, error.clone());
-            if let (None, Some(error)) = (before, error) {
-                let to: String = self.files.destination.to_string();
-                tracing::warn!(target: LOG_TARGET, to, error, "cannot archive the log; the node retries");
+        let (archiver, mut surveys) = (self.archiver, Surveys::default());
+        let writer: Writer = loop {
+            let is_stopping: bool = archiver.node.last_to_archive().is_some();
+            let surveyed: io::Result<()> = surveys.run(archiver, &self.files).await;
+            if let Some(writer) = surveys.writer {
+                break writer;
+            } else if !self.pause_after(surveyed.map(|()| false), is_stopping).await {
+                return;
             }
-            let longer: Duration = (pause * 2).min(RETRY_MAX).min(self.archiver.state().interval);
-            pause = if result.is_err() { longer } else { TICK };
-            match (result, is_stopping) {
-                (Ok(true), _) => {}
-                (Ok(false), true) => return,
-                (Err(_), true) => sleep(&**runtime, TICK).await,
-                (_, false) if until(node.core_stopped(), sleep(&**runtime, pause)).await.is_some() => {}
-                (_, false) if node.last_to_archive().is_none() => return,
-                (_, false) => {}
+        };
+        let files = Files::new(self.files.destination.clone());
+        let uploads = async {
+            loop {
+                let is_stopping: bool = archiver.node.last_to_archive().is_some();
+                let result: io::Result<bool> = self.step(writer, is_stopping).await;
+                if !self.pause_after(result, is_stopping).await {
+                    return;
+                }
+            }
+        };
+        until(surveys.repeat(archiver, &files), uploads).await;
+    }
+
+    /// `result` says whether more entries may be due at once. Returns whether another step must follow.
+    async fn pause_after(&mut self, result: io::Result<bool>, is_stopping: bool) -> bool {
+        let Archiver { node, runtime, .. } = self.archiver;
+        let error: Option<String> = result.as_ref().err().map(io::Error::to_string);
+        let before: Option<String> = std::mem::replace(&mut self.archiver.state().error, error.clone());
+        if let (None, Some(error)) = (before, error) {
+            let to: String = self.files.destination.to_string();
+            tracing::warn!(target: LOG_TARGET, to, error, "cannot archive the log; the node retries");
+        }
+        let longer: Duration = (self.pause * 2).min(RETRY_MAX).min(self.archiver.state().interval);
+        self.pause = if result.is_err() { longer } else { TICK };
+        match (result, is_stopping) {
+            (Ok(true), _) => true,
+            (Ok(false), true) => false,
+            (Err(_), true) => {
+                sleep(&**runtime, TICK).await;
+                true
+            }
+            (_, false) => {
+                let runs: bool = until(node.core_stopped(), sleep(&**runtime, self.pause)).await.is_some();
+                runs || node.last_to_archive().is_some()
             }
         }
     }
 
     /// Returns whether more entries may be due at once.
-    async fn step(&mut self, is_stopping: bool) -> io::Result<bool> {
-        let archiver: &Archiver = self.archiver;
-        let surveyed: io::Result<()> = match self.writer {
-            None => self.survey().await,
-            Some(_) if is_stopping || !self.surveys.is_due(archiver) => Ok(()),
-            Some(_) => until(archiver.node.core_stopped(), self.survey()).await.unwrap_or(Ok(())),
-        };
-        archiver.state().needs_survey |= surveyed.is_err();
-        let Some(writer) = self.writer else { return surveyed.map(|()| false) };
-        // A failure of either must not stop the other.
+    async fn step(&mut self, writer: Writer, is_stopping: bool) -> io::Result<bool> {
+        // A file that does not fit must not keep the later entries out for good.
+        let oldest: LogIndex = self.archiver.state().oldest_backup;
+        if self.pending.take_if(|it| it.name.last < oldest).is_some() {
+            self.archiver.state().record_saved(oldest, None);
+            self.archiver.node.record_archived(oldest);
+        }
         if self.pending.is_none() {
             self.pending = self.next_file(writer, is_stopping).await?;
         }
-        let has_more: bool = self.save().await?.is_some_and(|bytes| is_stopping || bytes >= FILE_BYTES);
-        if has_more { Ok(true) } else { surveyed.map(|()| false) }
+        Ok(self.save().await?.is_some_and(|bytes| is_stopping || bytes >= FILE_BYTES))
     }
 
     async fn next_file(&mut self, writer: Writer, is_stopping: bool) -> io::Result<Option<Pending>> {
@@ -243,7 +254,7 @@ impl Upload<'_> {
         let failed = |error: io::Error| io::Error::other(format!("cannot save {file}: {error}"));
         // Small files could otherwise fill the disk. No backup would then fit, and so nothing would expire.
         // The second of two backups also needs room for a snapshot.
-        let room: u64 = 3 * self.surveys.backup_bytes();
+        let room: u64 = 3 * self.archiver.state().backup_bytes;
         match destination.save(&file, Content::Pieces(stream::iter([Ok(bytes.clone())]).boxed()), room).await
         {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(failed(error)),
@@ -272,44 +283,5 @@ impl Upload<'_> {
             let _ = destination.delete(&old.to_string()).await;
         }
         Ok(Some(size))
-    }
-
-    /// The first survey also finds the entry after which this node continues.
-    async fn survey(&mut self) -> io::Result<()> {
-        let archiver: &Archiver = self.archiver;
-        let status: Status = archiver.node.0.status().await;
-        // A cluster that is new, restored or recovered must first settle on its history.
-        let is_new: bool = status.applied_index.0 == 0 || is_unrecorded(&status, &status.membership);
-        if is_new || matches!(archiver.node.read_applied(status.applied_index, 0).await, Ok(None)) {
-            return Ok(());
-        }
-        archiver.state().needs_survey = false;
-        let Some(history) = self.surveys.look(archiver, &self.files, &status.membership).await? else {
-            return Ok(());
-        };
-        self.resume(&status, &history);
-        self.surveys.judge(archiver, &self.files, &history).await
-    }
-
-    fn resume(&mut self, status: &Status, history: &History) {
-        let Archiver { node, runtime, cluster, .. } = self.archiver;
-        let (genesis, mut state) = (status.membership.genesis(), self.archiver.state());
-        let writer = Writer { cluster: *cluster, genesis, node: status.id, incarnation: status.incarnation };
-        if self.writer.replace(writer).is_none() {
-            let own = history.files.iter().filter(|it| it.writer == writer && it.has_entries());
-            // A repair can have shortened the log.
-            let saved: Option<LogIndex> = own.map(|it| it.last.min(status.last_log_id.index)).max();
-            state.saved = saved.unwrap_or_default().max(status.first_index.previous());
-            node.record_archived(state.saved);
-            if history.files.is_empty() {
-                state.ask_for_first_backup(runtime.now());
-            }
-        }
-        // A file that does not fit must not keep the later entries out for good.
-        let oldest: LogIndex = history.backups.first().map_or(LogIndex(0), |backup| backup.name.index);
-        if self.pending.take_if(|it| it.name.last < oldest).is_some() {
-            state.record_saved(oldest, None);
-            node.record_archived(oldest);
-        }
     }
 }

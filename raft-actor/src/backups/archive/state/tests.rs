@@ -58,7 +58,12 @@ impl Scene {
         let Scene { state, history, now } = self;
         *now = time(minutes);
         state.follow(LogIndex(purged), LogIndex(purged + 10), *now);
-        state.survey(history, history.oldest_reaching(state.position()).map(|it| it.seconds * 1000), *now);
+        state.survey(
+            history,
+            state.position(),
+            history.oldest_reaching(state.position()).map(|it| it.seconds * 1000),
+            *now,
+        );
         state.follow(LogIndex(purged), LogIndex(purged + 10), *now);
         (state.wanted(*now).map(|it| it.index.0), state.alarm().is_some())
     }
