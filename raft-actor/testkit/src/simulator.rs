@@ -35,13 +35,14 @@ const RUN_MAX: Duration = Duration::from_secs(24 * 3600);
 pub(crate) const WORK_TIME: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_micros(100);
 
 thread_local! {
-    static EXTRA_WORK: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    /// `None` outside of blocking work.
+    static EXTRA_WORK: Cell<Option<Duration>> = const { Cell::new(None) };
 }
 
-/// Prolongs the blocking work that calls this by a virtual time, for example to make one command slow. The
-/// node sees no progress during that time, so the commands of one batch add up.
+/// Prolongs the blocking work that calls this by a virtual time, for example to make one command slow. Only
+/// that work sees the clock advance at once. The node sees no progress until the work has ended.
 pub fn take_time(time: Duration) {
-    EXTRA_WORK.set(EXTRA_WORK.get() + time);
+    EXTRA_WORK.set(EXTRA_WORK.get().map(|extra| extra + time));
 }
 
 /// The simulator. Dropping it drops all its tasks.
@@ -345,9 +346,11 @@ impl Runtime for SimNode {
         let (node, (done, end)) = (self.clone(), oneshot::channel::<()>());
         let task = async move {
             sleep(&node, before).await;
-            EXTRA_WORK.take();
-            work();
-            sleep(&node, whole - before + EXTRA_WORK.take()).await;
+            EXTRA_WORK.set(Some(Duration::ZERO));
+            let result = catch_unwind(AssertUnwindSafe(work));
+            let extra: Duration = EXTRA_WORK.take().unwrap_or_default();
+            result.unwrap_or_else(|panic| resume_unwind(panic));
+            sleep(&node, whole - before + extra).await;
             drop(done);
         };
         self.spawn(name, Affinity::Any, Box::pin(task));
@@ -355,7 +358,7 @@ impl Runtime for SimNode {
     }
 
     fn now(&self) -> Time {
-        self.shared.executor.lock().local_time(self.shared.number)
+        self.shared.executor.lock().local_time(self.shared.number).after(EXTRA_WORK.get().unwrap_or_default())
     }
 
     /// Every simulation begins at the start of 2026.
