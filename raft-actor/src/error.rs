@@ -30,9 +30,14 @@ pub enum WriteError {
         /// The current leader, if this node knows it.
         leader: Option<NodeId>,
     },
-    /// The write was rejected: too many writes are in progress.
-    /// What to do: Retry after a moment, and keep fewer writes in flight.
-    #[error("overloaded: too many writes are in progress; try again in a moment")]
+    /// The write was rejected: it would wait for more than half of `request_timeout`, or too many writes are
+    /// in progress.
+    /// What to do: Retry after a moment, and keep fewer writes in flight. An earlier attempt may have been
+    /// applied, so use the same idempotency key or session.
+    #[error(
+        "overloaded: too many writes are in progress; try again in a moment, with the same idempotency key \
+         if the request has one"
+    )]
     Overloaded,
     /// The write was rejected: the encoded command is larger than `command_bytes_max`.
     /// What to do: Split the command, or raise `command_bytes_max` on every node.
@@ -104,7 +109,7 @@ pub enum ReadError {
         /// The current leader, if this node knows it.
         leader: Option<NodeId>,
     },
-    /// Too many reads are in progress.
+    /// The read would wait for more than half of `request_timeout`, or too many reads are in progress.
     /// What to do: Retry after a moment, and keep fewer reads in flight.
     #[error("overloaded: too many reads are in progress; try again in a moment")]
     Overloaded,

@@ -41,9 +41,9 @@ pub struct Meters {
     pub writes_in_flight: u64,
     /// The number of reads in progress.
     pub reads_in_flight: u64,
-    /// How many writes were rejected because too many were in progress.
+    /// How many writes were rejected because they would have waited too long, or too many were in progress.
     pub writes_refused: u64,
-    /// How many reads were rejected because too many were in progress.
+    /// How many reads were rejected because they would have waited too long, or too many were in progress.
     pub reads_refused: u64,
     /// How many writes through this node have met `idempotency_keys_max`.
     pub keys_refused: u64,

@@ -252,7 +252,8 @@ impl<S: BatchStateMachine> Node<S> {
     ///
     /// * [`WriteError::NotLeader`]: there was no leader within [`Config::request_timeout`], or this node does
     ///   not forward writes ([`Config::forward_writes`]).
-    /// * [`WriteError::Overloaded`]: too many writes are in progress.
+    /// * [`WriteError::Overloaded`]: the write would wait for more than half of [`Config::request_timeout`],
+    ///   or too many writes are in progress.
     /// * [`WriteError::Unreachable`]: the disk of this node is full, and no other node has taken the write.
     /// * [`WriteError::TooLarge`]: the encoded command exceeds [`Config::command_bytes_max`].
     /// * [`WriteError::Rejected`]: this node is the leader, and can't decode the encoded command.
@@ -287,7 +288,8 @@ impl<S: BatchStateMachine> Node<S> {
     ///
     /// * [`ReadError::NotLeader`]: there was no leader within [`Config::request_timeout`].
     /// * [`ReadError::TimedOut`]: the read did not complete within [`Config::request_timeout`].
-    /// * [`ReadError::Overloaded`]: too many reads are in progress.
+    /// * [`ReadError::Overloaded`]: the read would wait for more than half of [`Config::request_timeout`], or
+    ///   too many reads are in progress.
     /// * [`ReadError::Stopped`]: this node has stopped.
     pub async fn read<R: Send + 'static>(
         &self,

@@ -160,6 +160,10 @@ pub struct Status {
     /// this node's time.
     #[serde(default)]
     pub is_fire_slow: bool,
+    /// Set if the node has refused requests within the last minute, because they would have waited for more
+    /// than half of `request_timeout`. Names their kind and their cost.
+    #[serde(default)]
+    pub overload: Option<String>,
     /// The latest digests of the state since the node started, oldest first. [`Health`] compares them.
     #[serde(default)]
     pub digests: Vec<StateDigest>,

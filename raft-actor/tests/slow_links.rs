@@ -179,6 +179,10 @@ fn a_burst_of_large_entries_causes_no_election() {
 fn health_fails_while_few_large_entries_wait_for_a_link() {
     simulate(1, async |simulator| {
         let site = Site::start(simulator, 1, 0).await;
+        // The leader appends only a few commands at once until it knows their cost.
+        for _ in 0..100 {
+            site.leaders()[0].write(Bytes::new()).await.unwrap();
+        }
         site.network.bandwidth(2 * MBIT);
         join_all((0..100).map(|_| site.leaders()[0].write(vec![0; 25_000].into()))).await;
         let is_healthy = async || {

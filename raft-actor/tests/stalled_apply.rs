@@ -205,7 +205,13 @@ async fn a_long_batch_that_progresses_does_not_count_as_hanging() {
     let runtime = Arc::new(TokioRuntime::current());
     let cluster = Cluster::start(runtime, 1, Config::default(), || Slow(0)).await.unwrap();
     let node = cluster.node(cluster.leader().await);
-    let writes = join_all((0..140).map(|_| node.write(()))).await;
+    // The writes of clients would be refused before they could form such a backlog.
+    let (sender, mut results) = tokio::sync::mpsc::unbounded_channel();
+    node.while_leading("backlog", move |leading| {
+        let sender = sender.clone();
+        async move { sender.send(join_all((0..140).map(|_| leading.write(()))).await).unwrap() }
+    });
+    let writes = results.recv().await.unwrap();
     assert!(writes.iter().all(|write| matches!(write, Ok(()) | Err(WriteError::Unknown))));
     assert_eq!(node.status().await.apply_stalled_for, None);
     assert_eq!(node.wait_for(|slow| (slow.0 == 140).then_some(())).await, Ok(()));

@@ -2,8 +2,8 @@
 //! clients that wait for them.
 //!
 //! The state machine does its work on a worker thread, so it can be slow without delaying heartbeats.
-//! Everything that arrives in the meantime is the next batch. With
-//! [`Config::apply_inline`], commands and reads run on the thread of the actors instead.
+//! Everything that arrives in the meantime is the next batch, as far as it fits into a [`slice`](mod@slice).
+//! With [`Config::apply_inline`], commands and reads run on the thread of the actors instead.
 
 mod any_machine;
 mod database;
@@ -11,11 +11,13 @@ mod digests;
 mod housekeeping;
 mod last_snapshot;
 mod read_back;
+mod read_queue;
 mod read_time;
 mod rebuild;
 pub(crate) mod replay;
 mod results;
 mod skips;
+mod slice;
 mod turn;
 mod watchdog;
 
@@ -41,7 +43,8 @@ use self::{
     read_back::with_read_back,
     results::Results,
     skips::Skips,
-    turn::{CLOCK_EVERY, Committed, Errors, Turn},
+    slice::Spent,
+    turn::{Committed, Errors, Turn},
     watchdog::{ProgressFlag, ProgressReader, Watchdog},
 };
 use super::messages::{Condition, EntryWaiter, Read, ToApplier, ToConsensus, ToSnapshotter};
@@ -52,6 +55,7 @@ use crate::{
     error::{SnapshotError, WriteError, panic_message, wording::PANICKED},
     membership::{Membership, decision::ApplyFailure},
     runtime::{
+        SharedRuntime,
         actor::{Actor, Context, yield_once},
         mailbox::Addr,
         on_worker, sleep,
@@ -67,6 +71,10 @@ use crate::{
 /// How long the state machine works on the thread of the actors before it lets them run. A fraction of a
 /// heartbeat interval.
 const TURN_MAX: Duration = Duration::from_millis(5);
+
+/// In a [`slice`](mod@slice), the reads of clients end after this time, and so do the entries. A slice for
+/// each entry would cost a database one commit each.
+const SLICE: Duration = Duration::from_millis(50);
 
 /// How long the applier sleeps to let the other actors run. Because timers are coarse, this can take up to a
 /// millisecond.
@@ -144,6 +152,8 @@ impl Applier {
             read_times: (time, time),
             has_mismatch: false,
             reads: Vec::new(),
+            client_reads: Vec::new(),
+            spent: Spent::default(),
             batches: VecDeque::new(),
             next_deadline: None,
             deadline_meter,
@@ -166,7 +176,7 @@ impl Applier {
         self
     }
 
-    /// Handles messages. Applies all entries and runs all reads that arrive together as one batch.
+    /// Handles messages. The entries and reads that arrive together share their slices.
     async fn process(
         &mut self,
         messages: &mut Vec<ToApplier>,
@@ -197,11 +207,11 @@ impl Applier {
                 ToApplier::Skip(decision) => machine.skip(*decision),
                 ToApplier::RecordResults(term) => machine.results.recording = Some(term),
                 ToApplier::ExpectResults(results) => machine.results.expected.extend(results),
-                ToApplier::Read(reads, times) => machine.add_reads(reads, times),
+                ToApplier::Read(reads, times) => self.add_reads(reads, times, context.now())?,
                 ToApplier::WaitFor { id, condition } => machine.new_conditions.push((id, condition)),
                 ToApplier::StopWaiting { id } => drop(machine.conditions.remove(&id)),
                 ToApplier::Housekeeping(job, if_large) => {
-                    self.run(context).await?;
+                    self.finish_entries(context).await?;
                     self.do_job(job, if_large, context).await?;
                     self.check_database()?;
                 }
@@ -217,7 +227,7 @@ impl Applier {
                     let _ = reply.send(self.on_worker(context, Machine::rewrite_on_request).await?);
                 }
                 ToApplier::Inspect(look) => {
-                    self.run(context).await?;
+                    self.finish_entries(context).await?;
                     self.on_worker(context, |machine| look(machine.state_machine.state())).await?;
                 }
                 ToApplier::SkipTo(last) => {
@@ -234,41 +244,81 @@ impl Applier {
                     return Err(Stop::Shutdown);
                 }
             }
-            if self.watchdog.backlog.is_empty() {
-                self.run(context).await?;
+            while self.watchdog.backlog.is_empty() && self.run_slice(context).await? {
+                self.watchdog.backlog.append(&mut context.address().take_queue());
             }
         }
         Ok(())
     }
 
-    /// Lets the state machine do its pending work, and answers the clients.
+    /// Lets the state machine do all its pending work, and answers the clients.
     async fn run(&mut self, context: &Context<ToApplier>) -> Result<(), Stop> {
+        while self.run_slice(context).await? {}
+        Ok(())
+    }
+
+    /// Applies the pending entries, before a message that needs them. Later reads need not wait for that
+    /// message, because the core has sent them only after their entries were applied.
+    async fn finish_entries(&mut self, context: &Context<ToApplier>) -> Result<(), Stop> {
+        while self.run_slice(context).await? && self.machine.as_ref().is_some_and(|it| it.has_entries()) {
+            self.watchdog.backlog.append(&mut context.address().take_queue());
+            for message in std::mem::take(&mut self.watchdog.backlog) {
+                match message {
+                    ToApplier::Read(reads, times) => self.add_reads(reads, times, context.now())?,
+                    message => self.watchdog.backlog.push_back(message),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn has_work(&self) -> bool {
+        self.machine.as_ref().is_some_and(|it| it.has_work()) || !self.watchdog.queue.is_empty()
+    }
+
+    /// Lets the state machine work for one slice, and answers the clients. Returns whether work is left.
+    async fn run_slice(&mut self, context: &Context<ToApplier>) -> Result<bool, Stop> {
+        let has_work: bool = self.has_work();
         let machine = self.machine.as_mut().ok_or(Stop::Shutdown)?;
         if machine.is_damaged {
-            return self.check_database().map(drop);
+            return self.check_database().map(|_| false);
         }
-        if !machine.has_work() {
-            return Ok(());
+        if !has_work {
+            return Ok(false);
         }
-        let (before, began) = (machine.applied, context.now());
+        let (before, began, has_entries) = (machine.applied, context.now(), machine.has_entries());
         machine.advance_read_time(began);
+        self.watchdog.queue.admit(&mut machine.client_reads, has_entries, began);
         let result = match &mut self.turns {
             Some(turns) => machine.run_in_turns(turns, context).await,
             None => {
                 self.watchdog.reads.extend_from_slice(&machine.reads);
-                let result = self.on_worker(context, Machine::run).await?;
+                let runtime: SharedRuntime = context.runtime().clone();
+                let result = self.on_worker(context, move |machine| machine.run(&*runtime)).await?;
                 self.watchdog.reads.clear();
                 result
             }
         };
-        if let Err(error) = result {
-            // The box keeps the future of this method small.
-            return Box::pin(self.recover(error, context)).await;
-        }
         let machine = self.machine.as_mut().ok_or(Stop::Shutdown)?;
-        if machine.applied == before {
-            return self.check_database().map(drop);
+        let (spent, ended): (Spent, Time) = (std::mem::take(&mut machine.spent), context.now());
+        self.watchdog.queue.finished(spent.reads, ended);
+        match result {
+            // The box keeps the future of this method small.
+            Err(error) => Box::pin(self.recover(error, context)).await?,
+            Ok(()) if machine.applied == before => drop(self.check_database()?),
+            Ok(()) => self.report(before, began, spent.on_entries(ended.since(began))).await?,
         }
+        Ok(self.has_work())
+    }
+
+    /// Passes on the results of the entries after `before`, whose slice has begun at `began`.
+    async fn report(
+        &mut self,
+        before: (LogId, ClusterTime),
+        began: Time,
+        took: Duration,
+    ) -> Result<(), Stop> {
+        let machine = self.machine.as_mut().ok_or(Stop::Shutdown)?;
         if let Some(mismatch) = machine.results.mismatch.take() {
             machine.has_mismatch = true;
             self.consensus.send(ToConsensus::ResultDiffers(mismatch));
@@ -298,7 +348,7 @@ impl Applier {
                 yield_once().await;
             }
         }
-        self.consensus.send(ToConsensus::Applied { index: last.index, results });
+        self.consensus.send(ToConsensus::Applied { index: last.index, results, took });
         Ok(())
     }
 
@@ -471,6 +521,9 @@ struct Machine {
     deadline_meter: Arc<DeadlineMeter>,
     /// These reads need none of the entries in `batches`.
     reads: Vec<Read>,
+    /// Clones of the queued reads. The next slice runs as many as it has time for.
+    client_reads: Vec<Read>,
+    spent: Spent,
     batches: VecDeque<Committed>,
     /// The functions of [`Node::wait_for`](crate::Node::wait_for), by id. The new ones were never called.
     new_conditions: Vec<(u64, Condition)>,
@@ -538,42 +591,6 @@ impl Machine {
         self.errors.clear();
     }
 
-    /// Does all pending work.
-    fn run(&mut self) -> Result<(), StateMachineError> {
-        for read in self.reads.drain(..) {
-            read.run(self.state_machine.state(), self.read_time, &|| read_error(self.database.as_ref()));
-            self.progress.set();
-        }
-        let has_changed = self.has_entries();
-        if has_changed {
-            self.apply(&mut 0, &|| false)?;
-        }
-        self.check_conditions(has_changed);
-        Ok(())
-    }
-
-    /// Does all pending work, and lets other actors run in between.
-    async fn run_in_turns<M>(
-        &mut self,
-        turns: &mut Turns,
-        context: &Context<M>,
-    ) -> Result<(), StateMachineError> {
-        for read in self.reads.drain(..) {
-            turns.let_others_run(context).await;
-            read.run(self.state_machine.state(), self.read_time, &|| read_error(self.database.as_ref()));
-        }
-        let has_changed = self.has_entries();
-        while self.has_entries() {
-            if turns.since_clock >= CLOCK_EVERY {
-                turns.let_others_run(context).await;
-            }
-            let began = turns.began;
-            self.apply(&mut turns.since_clock, &|| context.now().since(began) >= TURN_MAX)?;
-        }
-        self.check_conditions(has_changed);
-        Ok(())
-    }
-
     /// Applies the entries in `batches`. Stops before the last one if `is_over` returns true.
     fn apply(
         &mut self,
@@ -591,6 +608,7 @@ impl Machine {
             later: self.batches.iter(),
             membership: &mut self.membership,
             since_clock,
+            count: 0,
             is_over,
             progress: &self.progress,
             in_progress: None,

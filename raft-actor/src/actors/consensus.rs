@@ -250,7 +250,8 @@ impl Consensus {
             ToConsensus::Deliver(batch) => batch.into_iter().for_each(|envelope| self.receive(envelope, now)),
             ToConsensus::ElectionTimeout => self.election_timer_fired(now),
             ToConsensus::Flushed { sequence } => self.flushed(sequence, now),
-            ToConsensus::Applied { index, results } => self.collect_applied(index, results, now),
+            ToConsensus::Applied { index, results, took } => self.collect_applied(index, results, took, now),
+            ToConsensus::ReadsRefused { cost } => clients.reads.last_refusal = Some((now, cost)),
             ToConsensus::Input(input) => self.collect_input(*input, now),
             ToConsensus::NotAMember { peer } => peers.connection_refused(peer, raft, inputs, now),
             ToConsensus::Connection { peer, replicator, .. } if peers.has_successor(peer, replicator) => {}
@@ -591,6 +592,7 @@ impl Consensus {
                 .damage_error()
                 .or(self.raft.halt_error())
                 .or(self.unusable.error(&self.raft)),
+            overload: self.clients.describe_overload(now),
             digest_error: self.reports.digests.error.clone(),
             recent_apply_failure: self.recent_failure(now),
             storage_warning: self.reports.storage.text(),

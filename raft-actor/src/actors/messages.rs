@@ -118,6 +118,12 @@ pub(crate) enum ToConsensus {
         index: LogIndex,
         /// See `Input::Results`.
         results: Vec<EntryResult>,
+        /// The time that the state machine has spent on the entries since the last report.
+        took: Duration,
+    },
+    /// The applier has refused reads for overload. `cost` is the recent time per read.
+    ReadsRefused {
+        cost: Duration,
     },
     /// The state machine has applied an entry with another result than the recorded one, and can't undo it.
     ResultDiffers(Mismatch),

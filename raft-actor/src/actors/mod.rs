@@ -16,5 +16,6 @@ pub(crate) mod election_timer;
 pub(crate) mod expected_disk;
 pub(crate) mod log_store;
 pub(crate) mod messages;
+pub(crate) mod overload;
 pub(crate) mod replicator;
 pub(crate) mod snapshotter;

@@ -19,7 +19,7 @@ use crate::{
 const FORGET_ENTRIES_MAX: usize = 4;
 
 /// The resolution of the cluster's time.
-const TICK: Duration = Duration::from_millis(1);
+pub(crate) const TICK: Duration = Duration::from_millis(1);
 
 /// Why a write with a key was not applied. This is public only for `raft-net-http`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

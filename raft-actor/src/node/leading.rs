@@ -10,9 +10,9 @@ use std::{
 
 use futures_util::FutureExt;
 
-use super::{Node, Shared, retry::Retry};
+use super::{Consistency, Node, Shared, retry::Retry};
 use crate::{
-    actors::messages::ToConsensus,
+    actors::messages::{ToConsensus, downcast},
     error::{ReadError, WriteError},
     runtime::{Affinity, BoxFuture, Runtime as _, Watch, Watcher, sleep, timeout},
     state_machine::{BatchStateMachine, reason_of},
@@ -199,7 +199,7 @@ impl<S: BatchStateMachine> Leading<S> {
         &self,
         look: impl FnOnce(&S) -> R + Send + 'static,
     ) -> Result<R, ReadError> {
-        self.node.read(look).await
+        self.node.read_any(Consistency::Linearizable, move |state| look(downcast(state))).await
     }
 
     /// Waits for `duration`, on any runtime.

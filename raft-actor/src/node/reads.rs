@@ -18,24 +18,34 @@ use crate::{
 };
 
 impl<S: BatchStateMachine> Node<S> {
-    /// See [`Node::read_with`].
+    /// A read of the framework or of a leader task. It bypasses the queue of the clients, so its waiting time
+    /// never causes a refusal.
     pub(crate) async fn read_any<R: Send + 'static>(
         &self,
         consistency: Consistency,
         look: impl FnOnce(&dyn Any) -> R + Send + 'static,
     ) -> Result<R, ReadError> {
-        self.read_any_with_time(consistency, |state, _| look(state)).await
+        self.submit_read(consistency, false, |state, _| look(state)).await
     }
 
-    /// See [`Node::read_with_time`].
-    pub(crate) async fn read_any_with_time<R: Send + 'static>(
+    /// A read of a client. See [`Node::read_with_time`].
+    pub(crate) fn read_any_with_time<R: Send + 'static>(
         &self,
         consistency: Consistency,
+        look: impl FnOnce(&dyn Any, ClusterTime) -> R + Send + 'static,
+    ) -> impl Future<Output = Result<R, ReadError>> {
+        self.submit_read(consistency, self.0.machine_type.has_clients, look)
+    }
+
+    async fn submit_read<R: Send + 'static>(
+        &self,
+        consistency: Consistency,
+        is_refusable: bool,
         look: impl FnOnce(&dyn Any, ClusterTime) -> R + Send + 'static,
     ) -> Result<R, ReadError> {
         let permit = self.0.read_permits.try_acquire(0).ok_or(ReadError::Overloaded)?;
         let (reply, result) = oneshot::channel();
-        self.0.consensus.send(ToConsensus::Read(Read::new(consistency, look, reply, permit)));
+        self.0.consensus.send(ToConsensus::Read(Read::new(consistency, is_refusable, look, reply, permit)));
         match result.await.unwrap_or(Err(ReadError::Stopped))? {
             Ok(seen) => Ok(seen),
             Err(panic) => resume_unwind(panic),

@@ -25,7 +25,7 @@ pub(crate) enum Outcome<O> {
     Done,
     /// How long it takes until there is room for the key.
     Wait(Duration),
-    /// When the key expires that has a retryable output.
+    /// When the key expires that has a retryable output, or that was just claimed for the first time.
     Expires(ClusterTime),
 }
 

@@ -86,7 +86,7 @@ impl Permits {
         self.usage().0
     }
 
-    /// Returns how often [`Permits::try_acquire`] has returned `None`.
+    /// Returns how often [`Permits::try_acquire`] has returned `None`, or a holder was refused later.
     pub(crate) fn refused(&self) -> u64 {
         self.0.shares.as_ref().map_or(self, |shares| &shares.common).0.refused.load(Ordering::Relaxed)
     }
@@ -110,6 +110,14 @@ impl fmt::Debug for Permits {
 pub(crate) struct Permit {
     pool: Arc<Pool>,
     bytes: u64,
+}
+
+impl Permit {
+    /// Adds the request to [`Permits::refused`], although it has got its permit.
+    pub(crate) fn count_refusal(&self) {
+        let pool: &Pool = self.pool.shares.as_ref().map_or(&self.pool, |shares| &shares.common.0);
+        pool.refused.fetch_add(1, Ordering::Relaxed);
+    }
 }
 
 impl Drop for Permit {

@@ -7,6 +7,8 @@ use super::KeyRecords;
 pub struct MachineInfo {
     /// Whether this is the state machine of a witness, which has no state.
     pub is_witness: bool,
+    /// Whether anyone but the framework and operators uses the state. Only clients are refused for overload.
+    pub has_clients: bool,
     /// Whether a failed `restore` leaves the state unchanged.
     pub restores_atomically: bool,
     /// Whether `apply_batch` also receives the skipped commands, and refuses them itself.
@@ -35,6 +37,7 @@ impl MachineInfo {
     /// Describes an application's own `BatchStateMachine`.
     pub const DEFAULT: MachineInfo = MachineInfo {
         is_witness: false,
+        has_clients: true,
         restores_atomically: false,
         receives_skipped_commands: false,
         logs_requests: false,

@@ -16,6 +16,7 @@ use crate::{entry::SnapshotMeta, receipt::Recorder};
 pub(crate) struct MachineType {
     pub(crate) id: TypeId,
     pub(crate) is_witness: bool,
+    pub(crate) has_clients: bool,
     pub(crate) restores_atomically: bool,
     pub(crate) has_receipts: bool,
     has_rows: bool,
@@ -56,6 +57,7 @@ impl MachineType {
             &MachineType {
                 id: TypeId::of::<S>(),
                 is_witness: S::INFO.is_witness,
+                has_clients: S::INFO.has_clients,
                 restores_atomically: S::INFO.restores_atomically,
                 has_receipts: S::INFO.has_receipts,
                 has_rows: S::INFO.has_rows,

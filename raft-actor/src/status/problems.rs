@@ -64,6 +64,7 @@ problems! {
     UserKeysFull "user_keys_full",
     DeadlinesAreOverdue "deadlines_are_overdue",
     FireIsSlow "fire_is_slow",
+    Overloaded "overloaded",
     WriteIsRepeated "write_is_repeated",
     InitialStateChanged "initial_state_changed",
     TablesAreUnlisted "tables_are_unlisted",

@@ -92,7 +92,8 @@ fn each_built_in_command_gets_the_released_reply() {
     let mut state = Sessions::new(Echo::default());
     let (done, too_many_keys): (&[u8], &[u8]) = (&[1, 0], &[3, 6]);
     for (command, reply) in [
-        (keyed(1, 2, &[]), done),
+        // A first claim returns its expiry. Release 0.1.6 only checks that this reply is no refusal.
+        (keyed(1, 2, &[]), &[2, 0xe0, 0xd4, 3][..]),
         (keyed(5, 2, &[]), done),
         (keyed(5, 3, &[]), too_many_keys),
         (keyed(3, 2, &[]), done),

@@ -35,6 +35,9 @@ impl Applier {
             Some(DatabaseFailure::Damaged(reason)) => reason,
         };
         machine.drop_work();
+        self.watchdog
+            .queue
+            .fail_if(|_| true, &ReadError::Unreachable { reason: DAMAGED_DATABASE.to_owned() });
         self.watchdog.waiters.drain(..).flatten().for_each(|it| it.waiter.answer(Err(WriteError::Unknown)));
         if !std::mem::replace(&mut machine.is_damaged, true) {
             self.consensus.send(ToConsensus::DatabaseDamaged { reason });
@@ -54,9 +57,7 @@ impl Applier {
             self.watchdog.pause_once(context).await.then_some(()).ok_or(Stop::Shutdown)?;
             for message in std::mem::take(&mut self.watchdog.backlog) {
                 match message {
-                    ToApplier::Read(reads, times) => {
-                        self.machine.as_mut().ok_or(Stop::Shutdown)?.add_reads(reads, times);
-                    }
+                    ToApplier::Read(reads, times) => self.add_reads(reads, times, context.now())?,
                     ToApplier::Housekeeping(job @ (Job::Backup(..) | Job::Digest(_)), if_large) => {
                         self.do_job(job, if_large, context).await?;
                     }

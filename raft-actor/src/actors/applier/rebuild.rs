@@ -112,7 +112,7 @@ impl Applier {
         self.answer_through(last)?;
         let own = &mut self.machine.as_mut().ok_or(Stop::Shutdown)?.results;
         let (results, mismatch) = (std::mem::take(&mut own.recorded), own.mismatch.take());
-        self.consensus.send(ToConsensus::Applied { index: last, results });
+        self.consensus.send(ToConsensus::Applied { index: last, results, took: Duration::ZERO });
         let (reply, sources) = oneshot::channel();
         self.consensus.send(ToConsensus::ApplyFailed { failure: Box::new(failure), mismatch, reply });
         let (snapshot, skips) =

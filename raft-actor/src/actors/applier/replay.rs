@@ -192,6 +192,7 @@ impl Replayer {
             later: later.iter(),
             membership: &mut membership,
             since_clock: &mut 0,
+            count: 0,
             is_over: &|| false,
             progress: &ProgressFlag::default(),
             in_progress: None,

@@ -40,7 +40,7 @@ pub(super) struct Committed {
 pub(super) type Errors = Vec<(LogId, WriteError)>;
 
 /// The entries that the state machine applies in one call. If this takes too long, the call ends before the
-/// last entry, so that the other actors can run.
+/// last entry, so that clients get their outputs, and the other actors can run.
 pub(crate) struct Turn<'a> {
     /// The entries of the current batch that the state machine has not received yet.
     pub(super) entries: &'a [Entry],
@@ -50,6 +50,8 @@ pub(crate) struct Turn<'a> {
     pub(super) later: vec_deque::Iter<'a, Committed>,
     pub(super) membership: &'a mut (LogId, Box<Membership>),
     pub(super) since_clock: &'a mut usize,
+    /// The number of entries so far.
+    pub(super) count: usize,
     pub(super) is_over: &'a dyn Fn() -> bool,
     pub(super) progress: &'a ProgressFlag,
     /// The command that the state machine is applying.
@@ -115,12 +117,17 @@ impl<'a> Turn<'a> {
         {
             (self.entries, self.is_awaited) = (&batch.entries[batch.received..], batch.is_awaited);
         }
-        let is_over = *self.since_clock >= CLOCK_EVERY && (self.is_over)();
+        // The first entries may be slow ones, and the last reading measures the turn.
+        let is_due = *self.since_clock >= CLOCK_EVERY
+            || (1..CLOCK_EVERY).contains(&self.count)
+            || self.entries.is_empty();
+        let is_over = is_due && (self.is_over)();
         let Some((entry, rest)) = self.entries.split_first().filter(|_| !is_over) else {
             self.is_complete = true;
             return None;
         };
         *self.since_clock = *self.since_clock % CLOCK_EVERY + 1;
+        self.count += 1;
         self.entries = rest;
         self.last = (entry.id, entry.time);
         Some(entry)

@@ -14,6 +14,7 @@ use std::{
     time::Duration,
 };
 
+use super::read_queue::ReadQueue;
 use crate::{
     actors::messages::{EntryWaiter, Job, Read, ToApplier, ToConsensus},
     config::Config,
@@ -62,8 +63,9 @@ pub(super) struct Watchdog {
     /// The clients that wait for the current batch. They stay on this thread, because moving them to another
     /// one and back can take longer than their commands.
     pub(super) waiters: Vec<VecDeque<EntryWaiter>>,
-    /// The reads of the current batch.
+    /// The reads of the current batch that are not in `queue`.
     pub(super) reads: Vec<Read>,
+    pub(super) queue: ReadQueue,
     pub(super) progress: ProgressFlag,
     last_progress: Time,
     /// Whether the core knows that the state machine is blocked.
@@ -81,6 +83,7 @@ impl Watchdog {
             backlog: VecDeque::new(),
             waiters: Vec::new(),
             reads: Vec::new(),
+            queue: ReadQueue::new(consensus.clone(), config.request_timeout),
             progress: ProgressFlag::default(),
             last_progress: Time(0),
             is_reported: false,
@@ -167,6 +170,8 @@ impl Watchdog {
         self.backlog.append(&mut context.address().take_queue());
         self.waiters.iter_mut().for_each(|waiters| expire_writes(waiters, now));
         expire_reads(&mut self.reads, now);
+        self.queue.fail_if(|read| read.deadline <= now, &ReadError::TimedOut);
+        let mut ahead: usize = self.queue.len();
         let abandoned = self.backlog.iter().filter_map(|message| match message {
             ToApplier::StopWaiting { id } => Some(*id),
             _ => None,
@@ -179,6 +184,7 @@ impl Watchdog {
             }
             ToApplier::Read(reads, _) => {
                 expire_reads(reads, now);
+                self.queue.admit_early(reads, &mut ahead, now);
                 !reads.is_empty()
             }
             // The two messages of one call cancel each other.

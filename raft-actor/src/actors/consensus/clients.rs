@@ -1,11 +1,12 @@
 //! The clients that wait for the consensus actor, on this node or behind another one.
 //!
-//! A new write passes the [`screening`], and then waits in [`writes`] if this node leads, or in
-//! [`forwarding`] if it does not. A new read waits in [`reads`].
+//! A new write passes the [`screening`], and then waits in the [`write_queue`] and in [`writes`] if this node
+//! leads, or in [`forwarding`] if it does not. A new read waits in [`reads`].
 
 mod forwarding;
 mod reads;
 mod screening;
+mod write_queue;
 mod writes;
 
 use std::time::Duration;
@@ -17,6 +18,7 @@ use self::{
     forwarding::{ChangeClient, Forwarding, accept_writes},
     reads::Reads,
     screening::Screening,
+    write_queue::WriteQueue,
     writes::{NewWrite, Writes},
 };
 use super::peers::Peers;
@@ -33,14 +35,18 @@ use crate::{
     message::{ForwardMembershipChange, ForwardWrites, Message},
     runtime::{Permits, Watch},
     state_machine::MachineType,
-    types::{LogIndex, NodeId, Role, Term, Time},
+    types::{LogId, LogIndex, NodeId, Role, Term, Time},
 };
+
+/// How long the status reports an overload after its last refusal.
+const OVERLOAD_REPORT_TIME: Duration = Duration::from_secs(60);
 
 pub(super) struct Clients {
     machine_type: &'static MachineType,
     timeout: Duration,
     forwards: bool,
     pub(super) screening: Screening,
+    pub(super) queue: WriteQueue,
     pub(super) writes: Writes,
     /// Limits the writes in progress, including those that other nodes have forwarded here.
     write_permits: Permits,
@@ -67,6 +73,7 @@ impl Clients {
             timeout: config.request_timeout,
             forwards: config.forward_writes,
             screening: Screening::new(machine_type, config.election_timeout_min, run),
+            queue: WriteQueue::new(config.request_timeout),
             writes: Writes::default(),
             write_permits,
             forwarding: Forwarding::new(run),
@@ -81,12 +88,18 @@ impl Clients {
 
     /// Returns whether no write, read or membership change is in progress.
     pub(super) fn is_empty(&self) -> bool {
-        self.writes.is_empty() && self.forwarding.is_empty() && self.reads.is_empty()
+        self.queue.is_empty() && self.writes.is_empty() && self.forwarding.is_empty() && self.reads.is_empty()
     }
 
     #[inline]
     pub(super) fn write(&mut self, command: Bytes, since: u32, waiter: Waiter, now: Time) {
-        self.new_writes.push(NewWrite { command, since, waiter, deadline: now.after(self.timeout) });
+        self.new_writes.push(NewWrite::new(
+            self.machine_type,
+            command,
+            since,
+            waiter,
+            now.after(self.timeout),
+        ));
     }
 
     pub(super) fn receive_writes(
@@ -230,6 +243,12 @@ impl Clients {
             (_, true) => self.screening.screen(&mut self.new_writes, raft, peers, now),
             (_, false) => self.screening.release(&mut self.new_writes),
         }
+        if !self.queue.is_empty() {
+            self.release_queue(accepts_writes, raft);
+        }
+        if accepts_writes {
+            self.queue.admit(&mut self.new_writes, raft.applied_index(), now);
+        }
         if self.new_writes.is_empty() {
             return;
         }
@@ -246,6 +265,22 @@ impl Clients {
         } else {
             writes.into_iter().for_each(|write| write.waiter.answer(Err(WriteError::NotLeader { leader })));
         }
+    }
+
+    /// Treats the queued writes like new ones if this node can't append them. So they reach the next leader,
+    /// or fail with the real cause.
+    fn release_queue(&mut self, accepts_writes: bool, raft: &Raft) {
+        if !accepts_writes {
+            self.new_writes.splice(..0, self.queue.take_all());
+        } else if let Err(leader) = raft.accepts_commands() {
+            self.queue.take_all().into_iter().for_each(|it| self.forwarding.wait_for_leader(it, leader));
+        }
+    }
+
+    /// Called when the core has appended the proposed writes. `first` is the ID of the first one.
+    pub(super) fn writes_accepted(&mut self, first: LogId) {
+        self.queue.appended(self.writes.refusable_from(first.index));
+        self.writes.accepted(first);
     }
 
     #[inline]
@@ -301,6 +336,16 @@ impl Clients {
 
     pub(super) fn snapshot_ended(&mut self, result: &Result<SnapshotMeta, SnapshotError>) {
         self.snapshots.drain(..).for_each(|reply| _ = reply.send(result.clone()));
+    }
+
+    /// See [`Status::overload`](crate::status::Status::overload).
+    pub(super) fn describe_overload(&self, now: Time) -> Option<String> {
+        let describe = |(kind, refusal): (&str, Option<(Time, Duration)>)| {
+            let (_, cost) = refusal.filter(|(at, _)| now.since(*at) < OVERLOAD_REPORT_TIME)?;
+            Some(format!("{kind} that take about {cost:.1?} each"))
+        };
+        let refusals = [("writes", self.queue.last_refusal), ("reads", self.reads.last_refusal)];
+        refusals.into_iter().filter_map(describe).reduce(|writes, reads| format!("{writes}, and {reads}"))
     }
 
     /// Starts and ends the tasks of [`Node::while_leading`](crate::Node::while_leading).

@@ -31,7 +31,7 @@ impl Consensus {
             Effect::Apply(entries) => self.apply_with_digests(entries, now),
             Effect::Proposed { first, .. } => {
                 self.reports.metering.write_appended(first.index, now);
-                self.clients.writes.accepted(first);
+                self.clients.writes_accepted(first);
             }
             // Each step has at most one proposal.
             Effect::ProposalRefused { leader, commands } => {
@@ -126,6 +126,7 @@ impl Consensus {
         self.reports.metering.role_changed(role, term, leader);
         // All writes in the log are from an earlier role of this node.
         self.clients.writes.leadership_lost();
+        self.clients.queue.leadership_lost();
         if leader.is_some() {
             self.clients.forwarding.new_leader(term, self.config.election_timeout_min, now);
         }

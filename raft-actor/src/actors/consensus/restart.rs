@@ -122,7 +122,14 @@ impl Consensus {
     }
 
     /// Informs the core, and schedules the next record.
-    pub(super) fn collect_applied(&mut self, index: LogIndex, results: Vec<EntryResult>, now: Time) {
+    pub(super) fn collect_applied(
+        &mut self,
+        index: LogIndex,
+        results: Vec<EntryResult>,
+        took: Duration,
+        now: Time,
+    ) {
+        self.clients.queue.applied(index, took, now);
         if !results.is_empty() {
             self.inputs.push(Input::Results { results });
         }

@@ -87,6 +87,7 @@ pub(crate) type Veto<'a> = &'a dyn Fn() -> Option<ReadError>;
 
 trait Answer: Send + Sync {
     fn answer(&self, state: Result<(&dyn Any, ClusterTime), ReadError>, veto: Veto<'_>);
+    fn is_answered(&self) -> bool;
 }
 
 impl<R: Send, F: FnOnce(&dyn Any, ClusterTime) -> R + Send> Answer for Call<F, R> {
@@ -98,10 +99,17 @@ impl<R: Send, F: FnOnce(&dyn Any, ClusterTime) -> R + Send> Answer for Call<F, R
             (Err(error), _) => Err(error),
         };
         if let Some((reply, permit)) = take(&self.caller) {
+            if matches!(result, Err(ReadError::Overloaded)) {
+                permit.count_refusal();
+            }
             drop(permit);
             // The caller may have stopped waiting. That is not an error.
             let _ = reply.send(veto().map_or(result, Err));
         }
+    }
+
+    fn is_answered(&self) -> bool {
+        self.caller.lock().unwrap_or_else(PoisonError::into_inner).is_none()
     }
 }
 
@@ -115,22 +123,29 @@ pub(crate) struct Read {
     pub(crate) consistency: Consistency,
     /// `Reads::request` sets this.
     pub(crate) deadline: Time,
+    /// Whether the applier may refuse the read for overload.
+    pub(crate) is_refusable: bool,
     call: Arc<dyn Answer>,
 }
 
 impl Read {
     pub(crate) fn new<R: Send + 'static>(
         consistency: Consistency,
+        is_refusable: bool,
         look: impl FnOnce(&dyn Any, ClusterTime) -> R + Send + 'static,
         reply: oneshot::Sender<ReadResult<R>>,
         permit: Permit,
     ) -> Read {
         let call = Call { look: Mutex::new(Some(look)), caller: Mutex::new(Some((reply, permit))) };
-        Read { consistency, deadline: Time(0), call: Arc::new(call) }
+        Read { consistency, deadline: Time(0), is_refusable, call: Arc::new(call) }
     }
 
     pub(crate) fn with_deadline(self, deadline: Time) -> Read {
         Read { deadline, ..self }
+    }
+
+    pub(crate) fn is_answered(&self) -> bool {
+        self.call.is_answered()
     }
 
     /// Releases the permit, then answers the read.

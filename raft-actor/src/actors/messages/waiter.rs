@@ -63,6 +63,14 @@ impl Waiter {
         matches!(self.client, Some(Client::Local(_)))
     }
 
+    pub(crate) fn is_leader_task(&self) -> bool {
+        matches!(self.client, Some(Client::LeaderTask(_)))
+    }
+
+    pub(crate) fn count_refusal(&self) {
+        self.permit.count_refusal();
+    }
+
     /// Returns whether the client has not timed out.
     pub(crate) fn is_waiting(&self) -> bool {
         self.client.is_some()

@@ -36,6 +36,7 @@ forward! {
 
 forward! {
     pub(crate) fn is_main_group(&self) -> bool;
+    pub(crate) fn accepts_commands(&self) -> Result<(), Option<NodeId>>;
     pub(crate) fn election_timeout_min(&self) -> Duration;
     pub(crate) fn election_deadline(&self) -> Option<Time>;
     pub(crate) fn last_log_time(&self) -> ClusterTime;

@@ -8,7 +8,8 @@ use crate::{
     node::{Consistency, Node, Untyped},
     runtime::BoxFuture,
     state_machine::{Page, command_text, event_key},
-    types::ShardId,
+    status::Status,
+    types::{Role, ShardId, Term},
 };
 
 /// How many events a group lists. Its shards share this number, but each lists its oldest event.
@@ -47,7 +48,10 @@ pub(in crate::node) fn skip_event(
         let Some(&Waiting { shard, number, .. }) = events.iter().find(|it| it.key == key) else {
             return Ok(false);
         };
-        if !delivery.outboxes.acknowledge(&node, None, shard, number).await? {
+        // With a term, the command counts as that of a leader task, which is never refused for overload.
+        let status: Status = node.status().await;
+        let term: Option<Term> = (status.role == Role::Leader).then_some(status.term);
+        if !delivery.outboxes.acknowledge(&node, term, shard, number).await? {
             return Err(rejected("the shard of the event has just moved; try again".to_owned()));
         }
         delivery.skipped.set((shard, number));

@@ -23,13 +23,15 @@ impl KeyTable {
         Earlier::of(encoding, stored).map_err(output_is_gone)
     }
 
-    /// Stores a key without an output. A retry renews it, because its write may be applied only now.
+    /// Stores a key without an output. A retry renews it, because its write may be applied only now. The
+    /// first claim returns its expiry, with which its sender can remove it unless a retry has renewed it.
     pub(crate) fn claim<O>(&mut self, now: ClusterTime, key: &LoggedKey) -> Outcome<O> {
-        if let Err(refusal) = self.earlier(now, key) {
-            return Outcome::Refused(refusal);
-        }
+        let is_first: bool = match self.earlier(now, key) {
+            Ok(earlier) => earlier.is_none(),
+            Err(refusal) => return Outcome::Refused(refusal),
+        };
         self.record(now, key.key(), &[], u64::MAX);
-        Outcome::Done
+        if is_first { Outcome::Expires(now.after(key.key().lifetime)) } else { Outcome::Done }
     }
 
     /// If the key stays although its output is retryable, returns its expiry. So this build's

@@ -7,14 +7,14 @@ use bytes::Bytes;
 
 use super::ShardedNode;
 use crate::{
-    client::keyed::KeyedOutput,
+    client::keyed::{KeyedOutput, TICK},
     error::WriteError,
     replica::{
         command::BuiltIn,
         keys::{Attempts, KeyUse, KeyedRequest},
         outcome::Outcome,
     },
-    runtime::BoxFuture,
+    runtime::{BoxFuture, sleep},
     shards::{
         Sharded,
         requests::{Output, Reply, Request},
@@ -65,12 +65,27 @@ fn write_keyed(
         let (claim, send_home) = (Attempts { any_user: any_user.for_claim(), ..write }, |it| {
             send_built_in(router, home, 1, it, &[])
         });
-        if home != shard
-            && let Err(refusal) = claim.send(BuiltIn::Claim, send_home).await?
-        {
-            return Ok(Err(refusal));
-        }
-        let written = write.write(|it| send_built_in(router, shard, since, it, &command)).await?;
+        let claimed = match home == shard {
+            true => Outcome::Done,
+            false => match claim.send(BuiltIn::Claim, send_home).await? {
+                Ok(claimed) => claimed,
+                Err(refusal) => return Ok(Err(refusal)),
+            },
+        };
+        let first_expiry = if let Outcome::Expires(time) = claimed { Some(time) } else { None };
+        drop(claimed);
+        let written = match write.write(|it| send_built_in(router, shard, since, it, &command)).await {
+            // Another attempt may have been applied, so only a claim that no other one shares may go.
+            Err(WriteError::Overloaded) => {
+                if let Some(expires) = first_expiry {
+                    // The claim stays while a retry could get the same expiry. If this fails, it expires.
+                    sleep(router.runtime(), TICK * 2).await;
+                    let _ = send_home(BuiltIn::Forget(key, expires)).await;
+                }
+                return Err(WriteError::Overloaded);
+            }
+            written => written?,
+        };
         // The claims for one full shard would fill all others. If this fails, the claim expires.
         if home != shard && written.as_ref().is_err_and(|it| it.is_at_limit()) {
             let _ = send_home(BuiltIn::Release(key)).await;

@@ -11,7 +11,7 @@ use crate::{
     entry::SnapshotView,
     error::WriteError,
     shards::{MAP_GROUP, requests::Owner},
-    state_machine::{Digest, Position, StateMachine, StateMachineError},
+    state_machine::{Digest, MachineInfo, Position, StateMachine, StateMachineError},
     status::ShardLayout,
     types::{GroupId, LogIndex, NodeId, ShardId},
 };
@@ -490,6 +490,8 @@ pub(crate) struct MapMachine(pub(crate) ShardMap);
 impl StateMachine for MapMachine {
     type Command = MapCommand;
     type Output = Result<(), String>;
+
+    const INFO: MachineInfo = MachineInfo { has_clients: false, ..MachineInfo::DEFAULT };
 
     fn apply(&mut self, at: Position, command: MapCommand) -> Result<(), String> {
         self.0.apply(at.id.index, command)

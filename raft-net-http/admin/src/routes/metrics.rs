@@ -400,11 +400,9 @@ pub const METRICS: &[Metric] = &[
     })
     .with_labels(&["kind"])
     .combined(Combined::Shared),
-    Metric::counter(
-        "raft_refused_total",
-        "How many writes and reads were rejected because too many were in progress",
-        |node| each([("write", node.meters.writes_refused), ("read", node.meters.reads_refused)]),
-    )
+    Metric::counter("raft_refused_total", "How many writes and reads were rejected for overload", |node| {
+        each([("write", node.meters.writes_refused), ("read", node.meters.reads_refused)])
+    })
     .with_labels(&["kind"])
     .combined(Combined::Shared),
     Metric::counter(

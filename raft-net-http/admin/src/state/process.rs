@@ -158,6 +158,7 @@ impl Process {
                            only behind `at.version`.";
             evidence.notices.insert(ProblemKind::FireIsSlow.name().to_owned(), message.to_owned());
         }
+        evidence.notices.extend(overload(&evidence));
         evidence
             .notices
             .extend(missing_methods(&evidence).filter(|_| self.omits_missing_methods.get().is_none()));
@@ -210,6 +211,16 @@ impl Process {
             rt::spawn(record);
         }
     }
+}
+
+/// An overloaded node works as well as it can, so this is no alarm.
+fn overload(evidence: &Evidence) -> Option<(String, String)> {
+    let refused: &String = evidence.groups.values().find_map(|it| it.overload.as_ref())?;
+    let message = format!(
+        "Within the last minute, the node has refused {refused}, because they would have waited too long. \
+         Reduce the load, or make these requests cheaper. If they are cheap, check the disks and the network."
+    );
+    Some((ProblemKind::Overloaded.name().to_owned(), message))
 }
 
 /// Returns the notice that names the features which the program's own parts lack.

@@ -92,13 +92,19 @@ impl Forwarding {
         };
         // A write is forwarded only once. A write from another node goes back to that node, which forwards it
         // to the next leader.
-        let (local, remote): (Vec<_>, Vec<_>) = writes.into_iter().partition(|write| write.waiter.is_local());
+        let (mut local, remote): (Vec<_>, Vec<_>) =
+            writes.into_iter().partition(|write| write.waiter.is_local());
         remote.into_iter().for_each(|write| self.wait_for_leader(write, leader));
+        // A message has one reply, so a write that bypasses the leader's queue shares none with the others.
+        local.sort_by_key(|write| write.is_refusable);
         let mut writes = local.into_iter().peekable();
         while let Some(first) = writes.next() {
-            let (mut bytes, deadline) = (first.command.len(), first.deadline);
+            let (mut bytes, deadline, is_refusable) =
+                (first.command.len(), first.deadline, first.is_refusable);
             let mut together = vec![first];
-            while let Some(next) = writes.next_if(|next| bytes + next.command.len() <= MESSAGE_BYTES_MAX) {
+            while let Some(next) = writes.next_if(|next| {
+                next.is_refusable == is_refusable && bytes + next.command.len() <= MESSAGE_BYTES_MAX
+            }) {
                 bytes += next.command.len();
                 together.push(next);
             }
@@ -266,7 +272,7 @@ pub(crate) fn accept_writes(
         match permits.try_acquire(command.len() as u64) {
             Some(permit) => {
                 let waiter = Waiter::remote(write, permit);
-                accepted.push(NewWrite { command, since, waiter, deadline });
+                accepted.push(NewWrite::new(machine_type, command, since, waiter, deadline));
             }
             None => write.reject(WriteError::Overloaded),
         }

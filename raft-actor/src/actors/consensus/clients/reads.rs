@@ -30,6 +30,8 @@ pub(crate) struct Reads {
     confirmed: Vec<(LogIndex, Batch)>,
     /// Reads that wait for a leader.
     waiting: Vec<Batch>,
+    /// When the applier has last refused a read, and the cost of a read then.
+    pub(crate) last_refusal: Option<(Time, Duration)>,
 }
 
 impl Reads {
@@ -37,7 +39,13 @@ impl Reads {
     /// reply to a request from before a restart could confirm a new read with an old read index.
     pub(crate) fn new(run: u32) -> Reads {
         let next_id = u64::from(run) << 32;
-        Reads { next_id, requested: BTreeMap::new(), confirmed: Vec::new(), waiting: Vec::new() }
+        Reads {
+            next_id,
+            requested: BTreeMap::new(),
+            confirmed: Vec::new(),
+            waiting: Vec::new(),
+            last_refusal: None,
+        }
     }
 
     /// Returns whether no reads are in progress.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use crate::{
     actors::messages::{EntryWaiter, Waiter},
     error::WriteError,
+    state_machine::MachineType,
     types::{LogId, LogIndex, Time},
 };
 
@@ -18,9 +19,26 @@ pub(crate) struct NewWrite {
     pub(crate) waiter: Waiter,
     /// How long the client waits.
     pub(crate) deadline: Time,
+    /// Whether the write waits in the leader's [queue](super::write_queue), which can refuse it.
+    pub(crate) is_refusable: bool,
 }
 
 impl NewWrite {
+    /// The framework's own commands and those of leader tasks are not refusable.
+    #[inline]
+    pub(crate) fn new(
+        machine_type: &MachineType,
+        command: Bytes,
+        since: u32,
+        waiter: Waiter,
+        deadline: Time,
+    ) -> NewWrite {
+        let is_refusable: bool = machine_type.has_clients
+            && !waiter.is_leader_task()
+            && (machine_type.application_part)(&command).is_some();
+        NewWrite { command, since, waiter, deadline, is_refusable }
+    }
+
     /// Fails a local write with `error`. A write from another node goes back to that node, which retries it
     /// with the next leader.
     pub(crate) fn reject(self, error: WriteError) {
@@ -58,6 +76,11 @@ impl Writes {
             false => self.unanswered.append(writes),
         }
         commands
+    }
+
+    /// Returns the indexes of the proposed writes that are refusable, if the first write gets `first`.
+    pub(crate) fn refusable_from(&self, first: LogIndex) -> impl Iterator<Item = LogIndex> {
+        (first.0..).zip(&self.unanswered).filter(|(_, it)| it.is_refusable).map(|(index, _)| LogIndex(index))
     }
 
     /// Called when the core has appended the proposed writes to the log. `first` is the ID of the first one.
@@ -110,7 +133,8 @@ mod tests {
             let new = (0..3).map(|_| {
                 let permit = permits.try_acquire(0).expect("six of ten permits are free");
                 let waiter = Waiter::local(Reply::new::<()>(Encoding::Postcard).0, permit);
-                NewWrite { command: Bytes::new(), since: 1, waiter, deadline: Time(first.index.0) }
+                let deadline = Time(first.index.0);
+                NewWrite { command: Bytes::new(), since: 1, waiter, deadline, is_refusable: true }
             });
             assert_eq!(writes.propose(&mut new.collect()).len(), 3);
             writes.accepted(first);

@@ -20,8 +20,7 @@ use crate::{
 impl Protocol {
     /// Appends commands of clients to the log.
     pub(super) fn propose(&mut self, commands: Vec<Bytes>) {
-        let has_space = if self.is_log_full() { Err(None) } else { Ok(()) };
-        if let Err(leader) = self.accepts_proposals().and(has_space) {
+        if let Err(leader) = self.accepts_commands() {
             self.effects.push(Effect::ProposalRefused { leader, commands });
             return;
         }
@@ -33,6 +32,12 @@ impl Protocol {
         });
         self.append(entries.collect::<Vec<_>>().into());
         self.effects.push(Effect::Proposed { first, count });
+    }
+
+    /// Does the same as [`Protocol::accepts_proposals`], and also checks for disk space.
+    pub(crate) fn accepts_commands(&self) -> Result<(), Option<NodeId>> {
+        let has_space = if self.is_log_full() { Err(None) } else { Ok(()) };
+        self.accepts_proposals().and(has_space)
     }
 
     /// Checks whether this node accepts writes and membership changes. If not, returns the node to ask
