@@ -70,5 +70,6 @@ mod support;
 mod trace;
 mod versions;
 mod wait_for;
+mod waiting_time;
 mod witnesses;
 mod wording;

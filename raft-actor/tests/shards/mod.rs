@@ -15,6 +15,7 @@ mod keys;
 mod lost_entries;
 mod moves;
 mod operations;
+mod overload;
 mod random;
 mod releases;
 mod simulation;

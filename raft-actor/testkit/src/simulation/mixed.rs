@@ -16,6 +16,7 @@ mod journal;
 mod keys;
 mod operator;
 mod outboxes;
+mod overload;
 mod panics;
 mod planned_changes;
 mod server;
@@ -35,7 +36,8 @@ use self::{
 };
 pub use self::{
     ingredients::{
-        FIRST_SEED_WITH_CHANGES, FIRST_SEED_WITH_KEYS, FIRST_SEED_WITH_PANICS, FIRST_SEED_WITH_STORE, Pairs,
+        FIRST_SEED_WITH_CHANGES, FIRST_SEED_WITH_KEYS, FIRST_SEED_WITH_OVERLOAD, FIRST_SEED_WITH_PANICS,
+        FIRST_SEED_WITH_STORE, Pairs,
     },
     outboxes::has_events,
     panics::check as panic_on_poison,

@@ -2,7 +2,7 @@
 
 use raft_actor_testkit::simulation::{
     Coverage,
-    mixed::{FIRST_SEED_WITH_KEYS, FIRST_SEED_WITH_STORE},
+    mixed::{FIRST_SEED_WITH_KEYS, FIRST_SEED_WITH_OVERLOAD, FIRST_SEED_WITH_STORE},
 };
 
 use super::counters::run;
@@ -38,4 +38,14 @@ fn keys_and_outboxes_hold_with_shards_in_the_store_and_in_memory() {
     let least =
         [("retries that got the first output", 10), ("events delivered", 100), ("events overtaken", 1)];
     assert_eq!(coverage.below(&least), Vec::<String>::new());
+}
+
+#[test]
+fn overload_beside_faults_loses_nothing_with_shards_in_the_store_and_in_memory() {
+    let mut coverage = Coverage::default();
+    // Seeds 1, 4 and 7 have panics.
+    for seed in [1, 4, 5, 7] {
+        coverage.add(&run(FIRST_SEED_WITH_OVERLOAD + seed).unwrap_or_else(|it| panic!("{it}")).0.coverage);
+    }
+    assert_eq!(coverage.below(&[("writes refused for overload", 100)]), Vec::<String>::new());
 }

@@ -10,6 +10,7 @@ use super::{
     cluster::Cluster,
     counters::{KEYS, Query},
     keys::KeyedWrite,
+    overload::OVERLOADED,
     server::Server,
 };
 use crate::{
@@ -72,9 +73,9 @@ impl Cluster<'_> {
                 coverage::ACKNOWLEDGED
             }
             Err(WriteError::Unknown) => coverage::UNKNOWN,
-            Err(_) => {
+            Err(ref error) => {
                 calls.writes_max -= 1;
-                coverage::REJECTED
+                if *error == WriteError::Overloaded { OVERLOADED } else { coverage::REJECTED }
             }
         });
         result.is_ok()

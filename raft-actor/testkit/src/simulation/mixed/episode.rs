@@ -33,7 +33,8 @@ impl Cluster<'_> {
         self.phase.set(Phase::Faults);
         let drawn = self.recipe.among(&[FAULTS, STORE_FAULTS, PLANNED_CHANGES].concat());
         let count = if drawn.is_empty() { 0 } else { 2 + chance.below(9) };
-        let plan = Vec::from_iter((0..count).map(|_| (*chance.pick(&drawn), chance.number())));
+        let mut plan = Vec::from_iter((0..count).map(|_| (*chance.pick(&drawn), chance.number())));
+        plan.extend(self.recipe.has(Ingredient::Overload).then(|| (Ingredient::Overload, chance.number())));
         let short_faults = Cell::new(plan.iter().filter(|(fault, _)| SHORT.contains(fault)).count());
         let cause = async |(fault, seed)| {
             let mut chance = Chance::stream(seed, "fault", 0);

@@ -15,7 +15,7 @@ use super::{
     counters::{KEYS, Query},
     ingredients::Ingredient::{
         self, Backup, BadNetwork, BitFlip, CleanStop, Crash, DamageAtStart, DeadMachine, Delay, Divergence,
-        FullDisks, LostDisk, MissingVolume, Operator, Retirement, SmallDisk, StoreDamage, Twin,
+        FullDisks, LostDisk, MissingVolume, Operator, Overload, Retirement, SmallDisk, StoreDamage, Twin,
     },
     server::Server,
 };
@@ -29,8 +29,8 @@ use raft_actor::{Consistency, NodeId};
 const TWINS: &str = "replaced machines that continued";
 
 /// These faults end before the checks begin.
-pub(super) const SHORT: [Ingredient; 7] =
-    [CleanStop, Crash, BadNetwork, Delay, Operator, Backup, MissingVolume];
+pub(super) const SHORT: [Ingredient; 8] =
+    [CleanStop, Crash, BadNetwork, Delay, Operator, Backup, MissingVolume, Overload];
 
 /// After these faults, a node may lack its data or its vote.
 pub(super) const DISABLING: [Ingredient; 8] =
@@ -50,6 +50,7 @@ impl Cluster<'_> {
             }
             Delay => self.in_engine(fault, &[Pause, SlowDisk, StalledDisk, Clock], chance).await,
             Operator => self.interfere(chance).await,
+            Overload => self.overload(chance).await,
             Backup => self.back_up_leaders().await,
             MissingVolume => self.on_some(chance, async |id, _| self.hide_snapshots(id, down).await).await,
             LostDisk => self.lose_disk(self.victim(chance)?).await,

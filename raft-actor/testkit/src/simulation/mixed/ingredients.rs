@@ -89,6 +89,8 @@ ingredients! {
     REQUESTS {
         /// Writes have idempotency keys, and fill two outboxes. See [`FIRST_SEED_WITH_KEYS`].
         Keys: 0,
+        /// Each episode has more writes than the cluster can apply. See [`FIRST_SEED_WITH_OVERLOAD`].
+        Overload: 0,
     }
     BUGS {
         /// `apply` panics on some commands. See [`FIRST_SEED_WITH_PANICS`].
@@ -130,6 +132,9 @@ pub const FIRST_SEED_WITH_CHANGES: u64 = 3_000_000;
 /// The seeds from this one on are like the previous ones, with idempotency keys and two outboxes.
 pub const FIRST_SEED_WITH_KEYS: u64 = 4_000_000;
 
+/// The seeds from this one on are like the previous ones, with overload. Every third has panics.
+pub const FIRST_SEED_WITH_OVERLOAD: u64 = 5_000_000;
+
 /// A sharded node supports none of these.
 const WITHOUT_SHARDS: [Ingredient; 4] =
     [Ingredient::Witness, Ingredient::Priorities, Ingredient::PriorityZero, Ingredient::Databases];
@@ -165,8 +170,12 @@ impl Recipe {
             drawn.insert(Ingredient::Shards);
             drawn.retain(|it| !WITHOUT_SHARDS.contains(it));
         }
-        let has_panics =
-            if has_changes { seed.is_multiple_of(7) } else { store.is_none() || seed.is_multiple_of(4) };
+        let has_overload = seed >= FIRST_SEED_WITH_OVERLOAD;
+        drawn.extend(has_overload.then_some(Ingredient::Overload));
+        let has_panics = match has_changes {
+            true => seed.is_multiple_of(if has_overload { 3 } else { 7 }),
+            false => store.is_none() || seed.is_multiple_of(4),
+        };
         if seed >= FIRST_SEED_WITH_PANICS && has_panics {
             drawn.insert(Ingredient::Panics);
             drawn.extend((seed % 3 != 1).then_some(Ingredient::CleanStop));
@@ -239,6 +248,10 @@ fn config(drawn: &BTreeSet<Ingredient>, nodes: u64, chance: &mut Chance) -> Conf
     }
     if drawn.contains(&Ingredient::Turns) {
         config.large_state_bytes = 1;
+    }
+    if drawn.contains(&Ingredient::Overload) {
+        // In the simulator, a rebuild shows no progress, so a long one would look like a hang.
+        config.snapshot_entries = config.snapshot_entries.min(40);
     }
     if !drawn.contains(&Ingredient::Scrub) {
         config.scrub_bytes_per_second = 0;

@@ -44,7 +44,7 @@ pub fn work_for(padding: &[u8]) -> bool {
     padding.len() == LARGE_BYTES
 }
 
-fn slow(time: Duration) -> Bytes {
+pub(super) fn slow(time: Duration) -> Bytes {
     [SLOW, &(time.as_millis() as u64).to_le_bytes()].concat().into()
 }
 
