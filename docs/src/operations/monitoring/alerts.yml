@@ -155,4 +155,4 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} rejects requests, because too many are in progress."
+          summary: "{{ $labels.instance }} rejects requests, because it is overloaded. Run `raftctl health`."
