@@ -392,6 +392,9 @@ fn operators_and_the_framework_get_through_and_see_the_overload() {
     simulate(1, async |simulator| {
         let ((test, leader), time) = (start(&simulator).await, SECOND * 12);
         let (node, term) = (test.node(leader), test.node(leader).status().await.term);
+        for follower in (1..=3).filter(|it| *it != leader) {
+            start_background_work(test.node(follower));
+        }
         let ([delivered, rounds], seen) = (start_background_work(node), RefCell::new(Vec::new()));
         let writes = offer(&simulator, MILLISECOND, time, async |it| write(any_node(&test, it), 10).await);
         let reads = offer(&simulator, MILLISECOND * 5, time, async |_| read(node, 10).await.map(drop));
@@ -406,7 +409,8 @@ fn operators_and_the_framework_get_through_and_see_the_overload() {
                 simulator.now().since(began)
             );
             let statuses = test.cluster.nodes().iter().map(async |(id, it)| (*id, it.status().await.into()));
-            assert!(Health::of(&join_all(statuses).await.into_iter().collect()).is_healthy(), "{number}");
+            let health = Health::of(&join_all(statuses).await.into_iter().collect());
+            assert!(health.is_healthy(), "{number}: {health:?}");
             seen.borrow_mut().push([delivered.load(Relaxed), rounds.load(Relaxed)]);
             caught_up
         });
