@@ -207,11 +207,7 @@ impl Consensus {
                 }
                 clients.write(command, since, waiter, now);
             }
-            ToConsensus::Undecodable { reason, waiter } => waiter.answer(Err(match raft.role() {
-                Role::Leader => WriteError::Rejected { reason },
-                // Released programs expect `Malformed` from a follower.
-                _ => self.machine_type.encoding.rejection(reason),
-            })),
+            ToConsensus::Undecodable { reason, waiter } => waiter.answer(Err(self.undecodable(reason))),
             ToConsensus::Read(read) if peers.rejections.bars_reads(raft) => {
                 read.answer(Err(ReadError::NotLeader { leader: None }));
             }
@@ -270,6 +266,14 @@ impl Consensus {
             ToConsensus::Resumed => self.applier_resumed(),
             ToConsensus::Scrubbed(part, found) => inputs.extend(reports.storage.update(raft, part, *found)),
             ToConsensus::Failed { reason } => self.shutdown.fail(reason),
+        }
+    }
+
+    fn undecodable(&self, reason: String) -> WriteError {
+        match self.raft.role() {
+            Role::Leader => WriteError::Rejected { reason },
+            // Released programs expect `Malformed` from a follower.
+            _ => self.machine_type.encoding.rejection(reason),
         }
     }
 
