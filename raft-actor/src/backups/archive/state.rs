@@ -140,7 +140,10 @@ impl State {
         let is_over = |since: Option<Time>, time: Duration| since.is_some_and(|it| now.since(it) >= time);
         let (grace, is_due) = (self.grace(), is_over(self.doubt, self.grace() + TURN * self.rank));
         let may_repair: bool = self.repair_began.is_none() || is_over(self.repair_began, self.repair_pause);
-        if is_due && may_repair && self.wanted.is_none() {
+        // Only a survey shows whether the last repair has worked.
+        let has_settled: bool = self.repair_ended.is_none() || is_over(self.repair_ended, grace);
+        let has_failed: bool = has_settled && self.repair_ended >= self.doubt;
+        if is_due && may_repair && has_settled && self.wanted.is_none() {
             let is_first: bool =
                 self.repair_began.is_none() || is_over(self.repair_began, self.repair_pause_max * 2);
             self.repair_pause =
@@ -149,7 +152,7 @@ impl State {
             (self.repair_began, self.repair_ended) = (Some(now), None);
         }
         // The next repair does not end the alarm before it has worked.
-        self.is_broken = is_due && (self.is_broken || is_over(self.repair_ended, grace));
+        self.is_broken = is_due && (self.is_broken || has_failed || is_over(self.repair_ended, grace));
     }
 
     /// Returns the entry that a listing must reach if it has begun at the position `before`. It can miss later
