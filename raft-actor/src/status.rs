@@ -233,8 +233,8 @@ pub struct Status {
     #[doc(hidden)]
     #[serde(skip)]
     pub is_replaying: bool,
-    /// Whether a restored or recovered cluster can't commit yet, because it raises its counters. This is public
-    /// only for the admin routes.
+    /// Whether a restored or recovered cluster can't commit yet, because it raises its counters. This is
+    /// public only for the admin routes.
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub raises_counters: bool,

@@ -4,8 +4,8 @@
 //! the files of one node close the gaps of another. A backup and the unbroken chain of files after it give
 //! the state at any later entry.
 //!
-//! A node has two tasks. [`upload`], with its [`survey`]s, waits for as long as the destination wants. [`watch`] never touches the
-//! destination, so it can note the times of entries and raise alarms meanwhile.
+//! A node has two tasks. [`upload`], with its [`survey`]s, waits for as long as the destination wants.
+//! [`watch`] never touches the destination, so it can note the times of entries and raise alarms meanwhile.
 
 pub(super) mod coverage;
 pub(super) mod file;

@@ -123,7 +123,8 @@ impl Attempt<'_> {
             Some(_) => "the log archive needs one to continue from",
             None => "the destination had no backup of the current backup_interval",
         };
-        tracing::info!(target: LOG_TARGET, to = self.to(), file, bytes, reason, "saved and verified a backup");
+        let to: String = self.to();
+        tracing::info!(target: LOG_TARGET, to, file, bytes, reason, "saved and verified a backup");
         (self.report)(format!("saves the backup {file}, because {reason}"));
         Ok(name)
     }

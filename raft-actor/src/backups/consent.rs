@@ -79,8 +79,8 @@ impl Overview {
                  directories:{lines}\n* to begin without any of that data, run `init --despite {name}`"
             ),
             Some((backup, _)) => format!(
-                "`backup_to` may have a later state than this backup:{lines}\n* to restore the chosen one anyway, \
-                 run `init --restore {} --despite {name}`",
+                "`backup_to` may have a later state than this backup:{lines}\n* to restore the chosen one \
+                 anyway, run `init --restore {} --despite {name}`",
                 quoted(backup)
             ),
         })

@@ -105,7 +105,7 @@ impl State {
         self.marks.iter().copied().take_while(|mark| mark.index <= last).collect()
     }
 
-    /// `complete` is the time at which the node had applied no later entry. The mark of `last` can still grow.
+    /// `complete` is when the node had applied no later entry. The mark of `last` can still grow.
     pub(super) fn record_saved(&mut self, last: LogIndex, complete: Option<Time>) {
         self.date_start();
         self.marks.drain(..self.marks.partition_point(|mark| mark.index < last));
@@ -155,8 +155,8 @@ impl State {
         self.is_broken = is_due && (self.is_broken || has_failed || is_over(self.repair_ended, grace));
     }
 
-    /// Returns the entry that a listing must reach if it has begun at the position `before`. It can miss later
-    /// files, but not a later gap.
+    /// Returns the entry that a listing must reach if it has begun at the position `before`. It can miss
+    /// later files, but not a later gap.
     pub(super) fn required(&self, before: LogIndex) -> LogIndex {
         before.max(self.gap_end).min(self.position())
     }

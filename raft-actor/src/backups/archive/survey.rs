@@ -66,7 +66,7 @@ impl Surveys {
             let Some(error) = error else { continue };
             if before.is_none() {
                 let to: String = files.destination.to_string();
-                tracing::warn!(target: LOG_TARGET, to, error, "cannot check the log archive; the node retries");
+                tracing::warn!(target: LOG_TARGET, to, error, "cannot check the log archive");
             }
             archiver.state().needs_survey = true;
             let pause: Duration = archiver.state().interval.min(RETRY_MAX);

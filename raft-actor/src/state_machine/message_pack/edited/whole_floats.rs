@@ -81,7 +81,8 @@ fn refused_floats(bytes: &[u8], decode: Decode<'_>) -> Option<BTreeSet<usize>> {
 
 impl Token<'_> {
     /// Bisects for the whole floats of `original` that can stay, in any format. `changed` has an integer of
-    /// the same length in each place of the `groups`, which have one name each. Returns `None` without groups.
+    /// the same length in each place of the `groups`, which have one name each. Returns `None` without
+    /// groups.
     ///
     /// serde builds tagged enums and flattened fields from a copy, so only a trial shows what they need.
     pub fn restore_floats(

@@ -7,7 +7,8 @@ use time::{
 };
 
 const DATE_AND_TIME: &str = "[year][optional [-]][month][optional [-]][day][first [T][ ]][hour][optional [:]]\
-                             [minute][optional [:]][second][optional [[first [.][,]][subsecond]]][optional [ ]]";
+                             [minute][optional [:]][second][optional [[first [.][,]][subsecond]]]\
+                             [optional [ ]]";
 
 const ZONE: &str = "[first [Z][UTC][[offset_hour sign:mandatory][optional [[optional [:]][offset_minute]]]]]";
 
@@ -30,7 +31,8 @@ pub(super) fn parse_time(text: &str) -> Result<u64, String> {
         },
     };
     Err(format!(
-        "{problem}; write it with its offset from UTC, such as 2027-01-04T15:30:00+01:00 or 2027-01-04T14:30:00Z"
+        "{problem}; write it with its offset from UTC, such as 2027-01-04T15:30:00+01:00 or \
+         2027-01-04T14:30:00Z"
     ))
 }
 
