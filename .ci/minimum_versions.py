@@ -14,12 +14,6 @@ workspace = read("Cargo.toml")["workspace"]
 packages = read("Cargo.lock")["package"]
 errors = []
 
-# A higher minimum would break users' builds, so only the lock file moves past a security advisory. Each entry
-# maps the minimum, which an earlier release has tested, to the patch release with the fix.
-PATCHED = {
-    ("actix-http", "3.23.2"): "3.23.3",  # GHSA-5278-v7c3-446q
-}
-
 # The lock file can hold several versions of a crate. Only those that our own packages use count.
 locked = {}
 for package in packages:
@@ -37,7 +31,7 @@ for name, entry in workspace["dependencies"].items():
         if entry.get("version") != exact:
             errors.append(f"Cargo.toml must require {name} {exact}, because our crates share hidden items")
     # This also refuses `~`, `=` and `<`, which would keep users from newer versions.
-    elif versions != {PATCHED.get((name, entry.get("version")), entry.get("version"))}:
+    elif versions != {entry.get("version")}:
         tested = ", ".join(sorted(versions)) or "no version of it"
         errors.append(f"Cargo.toml requires {name} {entry.get('version')}, but Cargo.lock uses {tested}")
 

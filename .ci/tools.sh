@@ -1,9 +1,10 @@
 # Installs the tools that the steps need. All clones share a cache, whose entries are named by version.
 
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/raft-actor
-python_packages=(etcd3gw==2.8.0 tooz==9.2.0 etcd3-py==0.1.6 'patroni[etcd3]==4.1.5' 'psycopg[binary]')
+python_packages=(etcd3gw==2.8.0 tooz==9.2.0 etcd3-py==0.1.6 'patroni[etcd3]==4.1.6' 'psycopg[binary]')
 openapi_packages=(httpx-sse==0.4.3 openapi-python-client==0.29.1 schemathesis==4.32.5)
-node_packages=(openapi-typescript@7.13.0 typescript@5.9.3 express@5.3.0 compression@1.8.2 http-proxy-middleware@3.0.12)
+# openapi-typescript supports only TypeScript 5.
+node_packages=(openapi-typescript@7.13.0 typescript@5.9.3 express@5.3.0 compression@1.8.2 http-proxy-middleware@4.2.3)
 
 # cached DIRECTORY COMMAND...: fills the directory with the command, unless an earlier run has completed it.
 cached() {

@@ -19,7 +19,7 @@ jobs:
     timeout-minutes: 120
     # `.ci/run` installs Debian's packages as root. Some tests mount a tmpfs, or create network namespaces.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - run: apt-get update -qq && apt-get install -qqy --no-install-recommends python3-venv

@@ -3,7 +3,7 @@
 #
 # For your own application, replace `example-app`.
 
-FROM rust:1.95-slim-trixie AS build
+FROM rust:1.100-slim-trixie AS build
 WORKDIR /source
 COPY . .
 RUN cargo build --release --locked --package example-app --package raftctl \

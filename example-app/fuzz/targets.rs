@@ -106,7 +106,7 @@ pub(crate) fn command(bytes: &[u8]) {
     let mut rest = bytes;
     // Apply several commands in a row, so that later commands see the changes of earlier ones.
     while let Ok((command, left)) = postcard::take_from_bytes::<Command>(rest) {
-        let encoded = postcard::to_allocvec(&command).expect("every command can be encoded");
+        let encoded = postcard::to_vec(&command).expect("every command can be encoded");
         assert_eq!(postcard::from_bytes::<Command>(&encoded).as_ref(), Ok(&command));
         let before = store.summary();
         if store.apply(ClusterTime(3), command).result.is_err() {

@@ -1,5 +1,6 @@
 //! The errors that callers receive. The documentation of each variant explains what happened and what to do.
 
+pub(crate) mod postcard_error;
 pub(crate) mod shortage;
 pub(crate) mod wording;
 

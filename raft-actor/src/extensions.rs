@@ -46,7 +46,7 @@ pub struct Extensions(BTreeMap<u32, Bytes>);
 
 impl Extensions {
     pub(crate) fn of<T: Tagged>(value: &T) -> Extensions {
-        let bytes = postcard::to_allocvec(value).expect("Postcard can encode the framework's own types");
+        let bytes = postcard::to_vec(value).expect("Postcard can encode the framework's own types");
         Extensions(BTreeMap::from([(T::TAG, bytes.into())]))
     }
 

@@ -8,7 +8,7 @@ use std::{
 
 pub use crate::{
     client::keyed::KeyRefusal,
-    error::{shortage::is_shortage, wording::*},
+    error::{postcard_error::PostcardError, shortage::is_shortage, wording::*},
     node::{
         archive::BackupNode,
         creation::{has_begun_with, has_history},

@@ -112,7 +112,7 @@ pub struct ShardHead {
 impl ShardHead {
     /// Also returns the rest of the shard.
     pub fn of(shard: &SavedShard) -> Result<(ShardHead, &[u8]), StateMachineError> {
-        let ((index, time, _), rest) = postcard::take_from_bytes::<(_, _, ClusterTime)>(&shard.data)?;
+        let ((index, time, _), rest) = crate::stored::take::<(_, _, ClusterTime)>(&shard.data)?;
         Ok((ShardHead { index, time, version: shard.version }, rest))
     }
 }
@@ -128,7 +128,7 @@ pub fn write_sharded_backup(
     for shard in 0..shards {
         let (ShardHead { index, time, version }, view) = next(shard)?;
         // The group that opens the shard replaces the last number with its own time.
-        let mut data = postcard::to_allocvec(&(index, time, ClusterTime(0)))?;
+        let mut data = postcard::to_vec(&(index, time, ClusterTime(0)))?;
         view(&mut data)?;
         file.add(SavedShard { shard: ShardId(shard), version, data: Bytes::from(data) });
         while let Some(piece) = file.next_piece() {

@@ -84,7 +84,7 @@ impl Recorder {
     pub(crate) fn receipt(self, index: LogIndex, results: &[EntryResult]) -> Bytes {
         let results = results.iter().map(|(entry, hash)| (index.0 - entry.0, hash.to_be_bytes()));
         let receipt: Receipt = (TAG, self, results.collect());
-        postcard::to_allocvec(&receipt).expect("postcard encodes numbers").into()
+        postcard::to_vec(&receipt).expect("postcard encodes numbers").into()
     }
 }
 

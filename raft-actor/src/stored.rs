@@ -1,6 +1,14 @@
 //! Decodes stored values whose checksum is correct, but which have no version number of their own.
 
-use serde::de::DeserializeOwned;
+use serde::{Deserialize, de::DeserializeOwned};
+
+use crate::error::postcard_error::PostcardError;
+
+/// Decodes the value at the start of `bytes`, and returns the bytes that follow.
+#[inline]
+pub(crate) fn take<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, &'a [u8]), PostcardError> {
+    Ok(postcard::take_from_bytes(bytes)?)
+}
 
 /// Decodes a value that takes all of `bytes`. Postcard alone ignores the fields that a later format appends.
 pub(crate) fn decode_exact<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {

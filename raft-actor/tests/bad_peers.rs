@@ -41,7 +41,7 @@ fn append(term: Term, entries: Vec<Entry>, commit: u64) -> AppendEntries {
 }
 
 fn entry(term: u64, index: u64, value: u64) -> Entry {
-    let command = postcard::to_allocvec(&value).expect("the number can be encoded");
+    let command = postcard::to_vec(&value).expect("the number can be encoded");
     Entry::new(LogId::new(Term(term), LogIndex(index)), Payload::Command(command.into()))
 }
 
@@ -294,7 +294,7 @@ fn a_write_waits_until_the_leader_can_be_reached() {
             }
             let forwarded = test.received.forwarded();
             assert_eq!(forwarded.len(), 1, "the write is forwarded once");
-            let output = Bytes::from(postcard::to_allocvec(&7_u64).expect("the number can be encoded"));
+            let output = Bytes::from(postcard::to_vec(&7_u64).expect("the number can be encoded"));
             let results = vec![Ok((LogId::new(Term(5), LogIndex(2)), output))];
             send(&node, Message::ForwardWritesReply(ForwardWritesReply { id: forwarded[0].id, results }));
         };

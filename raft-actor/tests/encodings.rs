@@ -136,12 +136,12 @@ fn a_serde_attribute_that_postcard_cannot_read_blocks_no_other_write() {
     simulate_on_one_machine(5, async |runtime| {
         let (cluster, leader, follower) = cluster(runtime, || Orders).await;
         for (order, cause) in [
-            (Order::Note { note: None }, postcard::Error::DeserializeUnexpectedEnd),
-            (Order::Json(1.into()), postcard::Error::WontImplement),
-            (Order::Tagged(Tagged::Cancel { id: 1 }), postcard::Error::WontImplement),
+            (Order::Note { note: None }, "the bytes end before the value"),
+            (Order::Json(1.into()), "an encoding that stores names"),
+            (Order::Tagged(Tagged::Cancel { id: 1 }), "an encoding that stores names"),
         ] {
             let reason = check_command::<Orders>(&order).unwrap_err().to_string();
-            assert!(reason.contains(&cause.to_string()) && reason.contains("`encode_command`"), "{reason}");
+            assert!(reason.contains(cause) && reason.contains("`encode_command`"), "{reason}");
             let rejected = Err(WriteError::Rejected { reason });
             assert_eq!(cluster.node(leader).write(order.clone()).await, rejected);
             assert_eq!(cluster.node(follower).write(order.clone()).await, Err(WriteError::Malformed));
@@ -224,7 +224,7 @@ proptest! {
     #[test]
     fn session_commands_are_encoded_with_postcard_by_default(command in any_command()) {
         let encoded = Sessions::<Sum>::encode_command(&command).expect("the value can be encoded");
-        prop_assert_eq!(&encoded[..], postcard::to_allocvec(&command).expect("the value can be encoded"));
+        prop_assert_eq!(&encoded[..], postcard::to_vec(&command).expect("the value can be encoded"));
         let decoded = Sessions::<Sum>::decode_command(&encoded).expect("the bytes can be decoded");
         prop_assert_eq!(decoded, command);
     }
@@ -241,7 +241,7 @@ proptest! {
 #[test]
 fn storage_types_can_be_encoded_without_field_names() {
     fn check<T: Serialize + for<'de> Deserialize<'de> + PartialEq + std::fmt::Debug>(value: &T) {
-        let bytes = postcard::to_allocvec(value).expect("the value can be encoded");
+        let bytes = postcard::to_vec(value).expect("the value can be encoded");
         assert_eq!(postcard::from_bytes::<T>(&bytes).as_ref(), Ok(value));
     }
     for fence in [None, Some(Term(2))] {

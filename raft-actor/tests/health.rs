@@ -244,7 +244,7 @@ fn evidence_survives_a_format_without_field_names() {
         for evidence in all.into_iter().chain([Evidence::default()]) {
             let expected = Evidence::from_bytes(&evidence.to_bytes()).unwrap();
             assert_eq!(expected.groups.len(), evidence.groups.len());
-            let bytes = postcard::to_allocvec(&evidence).unwrap();
+            let bytes = postcard::to_vec(&evidence).unwrap();
             assert_eq!(postcard::from_bytes::<Evidence>(&bytes).unwrap(), expected);
         }
         assert!(Evidence::from_bytes(b"{").is_err());

@@ -105,6 +105,6 @@ fn the_origin_keeps_its_bytes() {
     ]
     .concat();
     let membership = alone().with_origin(Some(0x0123_4567_89ab_cdef));
-    assert_eq!(postcard::to_allocvec(&membership).unwrap(), stored);
+    assert_eq!(postcard::to_vec(&membership).unwrap(), stored);
     assert_eq!(postcard::from_bytes(&stored), Ok(membership));
 }

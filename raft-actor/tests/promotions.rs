@@ -97,7 +97,7 @@ fn a_pending_promotion_keeps_its_bytes() {
     let members = Membership::new([(NodeId(1), "a".to_owned())]).unwrap().apply(&change).unwrap();
     let learner = [4, 1, b'b', 1, 0, 1, 0, 0];
     let stored = [&[3, 1, 1, b'a', 0, 0, 1, 0, 0][..], &learner, &learner, &[0, 1, 0]].concat();
-    assert_eq!(postcard::to_allocvec(&members).unwrap(), stored);
+    assert_eq!(postcard::to_vec(&members).unwrap(), stored);
     let from_json = serde_json::from_value(serde_json::json!(members)).unwrap();
     for read in [Membership::from_stored(&stored).unwrap(), from_json] {
         assert_eq!((&read, read.pending_promotions()), (&members, &[NEW].into()));
@@ -111,7 +111,7 @@ fn the_record_of_removed_nodes_keeps_its_bytes() {
     let stored = [&[4][..], &record, &voter, &learner, &learner, &[0, 1, 0]].concat();
     let members = Membership::from_stored(&stored).unwrap();
     assert_eq!((members.address(NodeId(1)), members.voters()), (Some("a"), [NodeId(1)].into()));
-    assert_eq!(postcard::to_allocvec(&members).unwrap(), stored);
+    assert_eq!(postcard::to_vec(&members).unwrap(), stored);
     for read in [serde_json::from_value(serde_json::json!(members)).unwrap(), members] {
         assert_eq!((read.removed(), read.pending_promotions()), (&[2, 3].map(NodeId).into(), &[NEW].into()));
     }
@@ -132,12 +132,12 @@ fn check_stored_plan(plan: &str) {
         [vec![4], extra("removed: 2"), extra(&format!("plan: {plan}")), voter, learner, vec![0, 1, 0]]
             .concat();
     let members = Membership::from_stored(&stored).unwrap();
-    assert_eq!(postcard::to_allocvec(&members).unwrap(), stored);
+    assert_eq!(postcard::to_vec(&members).unwrap(), stored);
     assert_eq!(
         (members.address(NodeId(1)), members.removed().len(), members.format_minor()),
         (Some("a"), 1, 3)
     );
     let text = serde_json::json!(members);
     assert_eq!(text["plan"], serde_json::from_str::<serde_json::Value>(plan).unwrap());
-    assert_eq!(postcard::to_allocvec(&serde_json::from_value::<Membership>(text).unwrap()).unwrap(), stored);
+    assert_eq!(postcard::to_vec(&serde_json::from_value::<Membership>(text).unwrap()).unwrap(), stored);
 }

@@ -112,7 +112,7 @@ impl StateMachine for LedgerMachine {
             ledger.lists.pop_first();
         }
         Some(Box::new(move |writer| {
-            let bytes = postcard::to_allocvec(&ledger).map_err(io::Error::other)?;
+            let bytes = postcard::to_vec(&ledger).map_err(io::Error::other)?;
             writer.write_all(&bytes)
         }))
     }

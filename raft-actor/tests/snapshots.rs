@@ -50,7 +50,7 @@ impl StateMachine for Store {
     fn snapshot(&self) -> Option<SnapshotView> {
         let content = (self.keys.clone(), self.sum);
         Some(Box::new(move |writer| {
-            let bytes = postcard::to_allocvec(&content).map_err(io::Error::other)?;
+            let bytes = postcard::to_vec(&content).map_err(io::Error::other)?;
             writer.write_all(&bytes)
         }))
     }

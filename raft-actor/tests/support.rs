@@ -89,7 +89,7 @@ impl StateMachine for Journal {
     fn snapshot(&self) -> Option<SnapshotView> {
         let values = self.values.clone();
         Some(Box::new(move |into| {
-            let bytes = postcard::to_allocvec(&values).map_err(io::Error::other)?;
+            let bytes = postcard::to_vec(&values).map_err(io::Error::other)?;
             into.write_all(&bytes)
         }))
     }

@@ -59,7 +59,7 @@ impl StateMachine for Shop {
     }
 
     fn snapshot(&self) -> Option<SnapshotView> {
-        let bytes: Vec<u8> = postcard::to_allocvec(self).unwrap();
+        let bytes: Vec<u8> = postcard::to_vec(self).unwrap();
         Some(Box::new(move |writer| writer.write_all(&bytes)))
     }
 

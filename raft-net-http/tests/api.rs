@@ -119,7 +119,7 @@ async fn a_follower_tells_a_client_why_its_command_cannot_be_decoded() {
     let answer = post(&server, "write", JSON, r#"{"Note":{}}"#);
     let (status, body) = parts(&answer);
     assert_eq!(status, "400");
-    assert!(body.contains("Hit the end of buffer") && body.contains(r#""done":"no""#), "{body}");
+    assert!(body.contains("the bytes end before the value") && body.contains(r#""done":"no""#), "{body}");
     node.shutdown().await;
 }
 

@@ -131,7 +131,7 @@ fn in_log(path: &Path) -> bool {
 fn change(disk: &SimulatedDisk, bytes: &[u8]) {
     let mut paths = disk.paths();
     paths.retain(|path| !path.ends_with("LOCK"));
-    for change in bytes.get(1..).unwrap_or_default().chunks_exact(CHANGE_BYTES).take(CHANGES_MAX) {
+    for change in bytes.get(1..).unwrap_or_default().as_chunks::<CHANGE_BYTES>().0.iter().take(CHANGES_MAX) {
         let Some(path) = paths.get(usize::from(change[0]) % paths.len()) else { return };
         let place = u32::from_le_bytes([change[2], change[3], change[4], 0]) as usize;
         let length = usize::from(change[5]).min(8);
@@ -166,10 +166,12 @@ fn repair(disk: &SimulatedDisk) {
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         disk.damage(&path, |content| match name.as_str() {
             "META" => content
-                .chunks_exact_mut(4096)
+                .as_chunks_mut::<4096>()
+                .0
+                .iter_mut()
                 .for_each(|copy| put_checksum(copy, crc32c::crc32c(&copy[8..64]))),
             _ if !in_log(&path) => {
-                content.chunks_exact_mut(64 << 10).enumerate().for_each(|(slot, bytes)| {
+                content.as_chunks_mut::<{ 64 << 10 }>().0.iter_mut().enumerate().for_each(|(slot, bytes)| {
                     let crc = crc32c::crc32c_append(crc32c::crc32c(&[slot as u8]), &bytes[8..64]);
                     put_checksum(bytes, crc);
                 })

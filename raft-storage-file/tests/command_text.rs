@@ -86,7 +86,7 @@ fn the_text_is_escaped_and_bounded() {
 #[test]
 fn other_bytes_stay_hexadecimal() {
     let too_deep = [&[0x91; 5000][..], &[1], MARK].concat();
-    let inside_postcard = postcard::to_allocvec(&("key", encoded(&5))).unwrap();
+    let inside_postcard = postcard::to_vec(&("key", encoded(&5))).unwrap();
     // This is both the command `(1, 0, 5)`, and the command `5` for shard 147.
     let ambiguous = [&[0, 0x93, 1, 0, 5], MARK].concat();
     let later_version = b"\x05\xC1msgpk\xC1\x02".to_vec();

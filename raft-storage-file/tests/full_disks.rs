@@ -42,7 +42,7 @@ impl StateMachine for Values {
     }
 
     fn snapshot(&self) -> Option<SnapshotView> {
-        let bytes = postcard::to_allocvec(&self.0).ok()?;
+        let bytes = postcard::to_vec(&self.0).ok()?;
         Some(Box::new(move |writer| writer.write_all(&bytes)))
     }
 

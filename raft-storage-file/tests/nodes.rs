@@ -177,7 +177,7 @@ fn a_cluster_starts_again_after_a_command_was_skipped_on_every_node() {
             let skipped = skip_command(&disk, folder, new_command.index, false).unwrap();
             assert_eq!(
                 (skipped.id, &skipped.command[..]),
-                (new_command, &postcard::to_allocvec(&NEW_COMMAND).unwrap()[..])
+                (new_command, &postcard::to_vec(&NEW_COMMAND).unwrap()[..])
             );
             assert_eq!(skip_command(&disk, folder, new_command.index, true).unwrap(), skipped);
             let again = skip_command(&disk, folder, new_command.index, true).unwrap_err();

@@ -116,7 +116,7 @@ fn a_leader_that_finds_damage_while_it_sends_a_snapshot_sends_a_new_one() {
 const MARKED: u64 = 0x0123_4567_89ab_cdef;
 
 fn damage_marked(disk: &SimulatedDisk) {
-    let needle = postcard::to_allocvec(&MARKED).unwrap();
+    let needle = postcard::to_vec(&MARKED).unwrap();
     let find =
         |path: PathBuf| Some((disk.bytes(&path)?.windows(needle.len()).position(|it| it == needle)?, path));
     let (offset, path) = segments(disk).into_iter().find_map(find).unwrap();

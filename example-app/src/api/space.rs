@@ -84,7 +84,7 @@ impl Keys {
         let bytes = command.bytes();
         let Space { bytes_max, ref unchecked_bytes, .. } = self.space;
         let subtract = |left: u64| left.checked_sub(bytes);
-        if unchecked_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract).is_ok() {
+        if unchecked_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, subtract).is_ok() {
             return Ok(());
         }
         let read = move |store: &Sessions<Store>| {

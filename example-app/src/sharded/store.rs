@@ -159,7 +159,7 @@ impl StateMachine for Store {
 
     fn snapshot(&self) -> Option<SnapshotView> {
         let store = self.clone();
-        Some(Box::new(move |writer| postcard::to_io(&store, writer).map(drop).map_err(io::Error::other)))
+        Some(Box::new(move |writer| writer.write_all(&postcard::to_vec(&store).map_err(io::Error::other)?)))
     }
 
     fn restore(&mut self, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {

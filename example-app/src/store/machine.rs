@@ -190,7 +190,7 @@ fn invalid(what: &str) -> io::Error {
 
 /// Writes a value after its length.
 fn write_record(writer: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
-    let record = postcard::to_allocvec(value).map_err(io::Error::other)?;
+    let record = postcard::to_vec(value).map_err(io::Error::other)?;
     writer.write_all(&(record.len() as u64).to_le_bytes())?;
     writer.write_all(&record)
 }

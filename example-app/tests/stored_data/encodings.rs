@@ -60,12 +60,12 @@ fn variants_that_no_fixture_contains_keep_their_numbers() {
         [LeaseExists, TtlTooLarge, DuplicateKey, TooManyOperations, FutureRevision],
         [Compacted, TooManyKeys, AnswerTooLarge, NoSpace, Corrupt],
     ];
-    assert_eq!(postcard::to_allocvec(&errors).unwrap(), Vec::from_iter(0..15));
+    assert_eq!(postcard::to_vec(&errors).unwrap(), Vec::from_iter(0..15));
     let alarms = [AlarmKind::None, AlarmKind::NoSpace, AlarmKind::Corrupt];
     let orders = [SortOrder::None, SortOrder::Ascend, SortOrder::Descend];
-    assert_eq!(postcard::to_allocvec(&(alarms, orders)).unwrap(), [0, 1, 2, 0, 1, 2]);
+    assert_eq!(postcard::to_vec(&(alarms, orders)).unwrap(), [0, 1, 2, 0, 1, 2]);
     let roles = [MemberRole::Voter, MemberRole::Learner, MemberRole::Leaving];
-    assert_eq!(postcard::to_allocvec(&roles).unwrap(), [0, 1, 2]);
+    assert_eq!(postcard::to_vec(&roles).unwrap(), [0, 1, 2]);
     let (group, members) = (GroupId(7), [NodeId(8)].into());
     let changes = [
         MapChange::Join { group, members },
@@ -73,7 +73,7 @@ fn variants_that_no_fixture_contains_keep_their_numbers() {
         MapChange::Move { shard: ShardId(9), to: group },
         MapChange::Balance,
     ];
-    assert_eq!(postcard::to_allocvec(&changes).unwrap(), [0, 7, 1, 8, 1, 7, 2, 9, 7, 3]);
+    assert_eq!(postcard::to_vec(&changes).unwrap(), [0, 7, 1, 8, 1, 7, 2, 9, 7, 3]);
 }
 
 type Retries = Vec<(SessionCommand<u64>, SessionOutput<u64>)>;

@@ -77,13 +77,13 @@ impl Header {
     ///
     /// The member list can't be encoded.
     #[doc(hidden)]
-    pub fn encode(&self) -> Result<Vec<u8>, postcard::Error> {
+    pub fn encode(&self) -> Result<Vec<u8>, crate::error::postcard_error::PostcardError> {
         let Header { cluster_id, node_id, snapshot } = self;
         let SnapshotMeta { id, last, time, membership_log_id, without_state, .. } = *snapshot;
         let membership = snapshot.membership.clone();
         let (cluster_id, node_id) = (*cluster_id, *node_id);
         let body = Body { cluster_id, node_id, id, last, time, membership_log_id, membership, without_state };
-        let body = postcard::to_allocvec(&body)?;
+        let body = postcard::to_vec(&body)?;
         let header_bytes = header_bytes(body.len());
         let mut header = Vec::with_capacity(header_bytes as usize);
         header.extend_from_slice(&MAGIC.to_le_bytes());

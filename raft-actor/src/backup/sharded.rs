@@ -103,7 +103,10 @@ pub(crate) struct ShardWriter {
 }
 
 impl ShardWriter {
-    pub(crate) fn new(header: &Header, shards: u32) -> Result<ShardWriter, postcard::Error> {
+    pub(crate) fn new(
+        header: &Header,
+        shards: u32,
+    ) -> Result<ShardWriter, crate::error::postcard_error::PostcardError> {
         let start: Vec<u8> = [&encode_prefix(shards), header.encode()?.as_slice()].concat();
         Ok(ShardWriter { chunks: ChunkWriter::new(header.snapshot.id, start), unwritten: Bytes::new() })
     }

@@ -61,7 +61,7 @@ struct FirstSession {
 impl SessionCommand<()> {
     /// Decodes the part of a command that concerns sessions, and returns the rest.
     pub(crate) fn take_first_layout(bytes: &[u8]) -> Result<(SessionCommand<()>, &[u8]), StateMachineError> {
-        let (head, rest) = postcard::take_from_bytes(bytes)?;
+        let (head, rest) = crate::stored::take(bytes)?;
         let head = match head {
             FirstCommand::Plain => SessionCommand::WithoutSession(()),
             FirstCommand::Open(limits) => SessionCommand::Open(limits.into()),
@@ -136,7 +136,7 @@ impl SessionTable {
         self.change(write.session, |session| {
             session.answer_bytes += answer.len() as u64;
             session.answers.insert(write.sequence, answer);
-            smallvec::smallvec![write.sequence]
+            [write.sequence].into()
         });
     }
 

@@ -48,7 +48,7 @@ impl<O: Serialize + DeserializeOwned> Earlier<O> {
 }
 
 pub(super) fn explain_output(verb: &str, error: &StateMachineError) -> String {
-    let advice: &str = match error.is::<postcard::Error>() {
+    let advice: &str = match error.is::<crate::error::postcard_error::PostcardError>() {
         true => "; if postcard does not support the type, set `ENCODING` to `Encoding::MessagePack`",
         false => "",
     };

@@ -112,7 +112,7 @@ pub(crate) struct Session {
 pub(crate) type Answers = BTreeMap<u64, Bytes>;
 
 /// The sequence numbers of the outputs that a command has changed. Usually, there are one or two.
-type Sequences = SmallVec<[u64; 2]>;
+type Sequences = SmallVec<u64, 2>;
 
 /// The client of a named session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -212,7 +212,7 @@ impl SessionTable {
     /// Writes the table, preceded by its length, so that other data can follow.
     pub fn write_to(&self, writer: &mut dyn io::Write) -> io::Result<()> {
         let sessions = self.sessions.iter().map(|(id, session)| (id, session, &session.answers));
-        let mut start = postcard::to_allocvec(&sessions.collect::<Vec<_>>()).map_err(io::Error::other)?;
+        let mut start = postcard::to_vec(&sessions.collect::<Vec<_>>()).map_err(io::Error::other)?;
         start.extend(self.keys.snapshot_start()?);
         let parts = || [&start[..]].into_iter().chain(self.keys.receipts.chunks.values().map(|it| &it[..]));
         writer.write_all(&parts().map(|it| it.len() as u64).sum::<u64>().to_le_bytes())?;
@@ -305,7 +305,7 @@ impl SessionTable {
         match sequence {
             Some(sequence) => session.answers.get(&sequence).map(|answer| answer.to_vec()),
             // Encoding does not fail. If it did, the next start would reject the empty record.
-            None => Some(postcard::to_allocvec(session).unwrap_or_default()),
+            None => Some(postcard::to_vec(session).unwrap_or_default()),
         }
     }
 

@@ -39,11 +39,13 @@ impl SessionCommand<()> {
     /// Returns `prefix`, this head and the application's command in one buffer without spare capacity. A head
     /// that has no command ignores it.
     pub(crate) fn encode_between(&self, prefix: &[u8], command: &[u8]) -> Result<Bytes, StateMachineError> {
-        let buffer: SmallVec<[u8; 96]> = SmallVec::new();
-        let head = match self {
-            SessionCommand::BuiltIn(BuiltInCommand(it)) => postcard::to_extend(&(TAG, it.logged()), buffer)?,
-            other => postcard::to_extend(other, buffer)?,
-        };
+        let mut head: SmallVec<u8, 96> = SmallVec::new();
+        match self {
+            SessionCommand::BuiltIn(BuiltInCommand(it)) => {
+                postcard::to_extend(&(TAG, it.logged()), &mut head)?
+            }
+            other => postcard::to_extend(other, &mut head)?,
+        }
         Ok([prefix, &head, self.command().map_or(&[], |()| command)].concat().into())
     }
 
@@ -53,8 +55,8 @@ impl SessionCommand<()> {
         bytes: &[u8],
         outboxes: fn() -> Vec<&'static str>,
     ) -> Result<(SessionCommand<()>, &[u8]), StateMachineError> {
-        let Some((&TAG, bytes)) = bytes.split_first() else { return Ok(postcard::take_from_bytes(bytes)?) };
-        let (logged, rest) = postcard::take_from_bytes(bytes)?;
+        let Some((&TAG, bytes)) = bytes.split_first() else { return Ok(crate::stored::take(bytes)?) };
+        let (logged, rest) = crate::stored::take(bytes)?;
         let head = SessionCommand::from(match logged {
             Logged::FirstWrite(key) => BuiltIn::Write(LoggedKey::First(key), ()),
             Logged::SecondWrite(key) => BuiltIn::Write(LoggedKey::Second(key), ()),

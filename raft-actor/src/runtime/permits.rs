@@ -62,7 +62,7 @@ impl Permits {
             (count < count_max && bytes <= bytes_max.saturating_sub(held)).then(|| word + pack(1, bytes))
         };
         // Relaxed is enough: the permits protect no other memory.
-        if in_use.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_err() {
+        if in_use.try_update(Ordering::Relaxed, Ordering::Relaxed, more).is_err() {
             return self.overflow(bytes);
         }
         Some(Permit { pool: self.0.clone(), bytes })

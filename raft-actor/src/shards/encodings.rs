@@ -18,7 +18,7 @@ use crate::{
 
 #[track_caller]
 fn check(value: impl Serialize, released: &[u8]) {
-    assert_eq!(postcard::to_allocvec(&value).unwrap(), released, "another encoding needs another version");
+    assert_eq!(postcard::to_vec(&value).unwrap(), released, "another encoding needs another version");
 }
 
 #[test]

@@ -107,7 +107,7 @@ impl Allowance {
         }
         let (Share { left, spent, has_refused }, bytes) = (&*self.0, signed(bytes));
         let spend = |left: i64| (left > 0).then(|| left - bytes);
-        let fits = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok();
+        let fits = left.try_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok();
         match fits {
             true => _ = spent.fetch_add(bytes, Ordering::Relaxed),
             false => has_refused.store(true, Ordering::Relaxed),

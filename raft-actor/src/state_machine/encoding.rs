@@ -1,13 +1,15 @@
 //! The encodings of commands, outputs and queries, and the check that a command can be read back.
 
 use bytes::Bytes;
-use postcard::ser_flavors::Size;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     BatchStateMachine, StateMachineError, comparison::check_unchanged, guard::panic_as_error, message_pack,
 };
-use crate::error::WriteError;
+use crate::{
+    error::{WriteError, postcard_error::PostcardError},
+    stored,
+};
 
 /// How commands, outputs, queries and their answers are encoded in the log and on the network. See
 /// [`StateMachine::ENCODING`](super::StateMachine::ENCODING).
@@ -55,7 +57,7 @@ impl Encoding {
     #[inline]
     pub fn encode(self, value: &impl Serialize) -> Result<Bytes, StateMachineError> {
         panic_as_error(|| match self {
-            Encoding::Postcard => Ok(postcard::to_allocvec(value)?.into()),
+            Encoding::Postcard => Ok(postcard::to_vec(value).map_err(PostcardError::from)?.into()),
             Encoding::MessagePack => Ok(message_pack::encode_output(value)?),
         })
     }
@@ -68,7 +70,7 @@ impl Encoding {
     #[inline]
     pub fn decode<T: Serialize + DeserializeOwned>(self, bytes: &[u8]) -> Result<T, StateMachineError> {
         panic_as_error(|| match self.of(bytes) {
-            Encoding::Postcard => Ok(postcard::from_bytes(bytes)?),
+            Encoding::Postcard => Ok(stored::take(bytes)?.0),
             Encoding::MessagePack => Ok(message_pack::decode(bytes)?),
         })
     }
@@ -179,7 +181,7 @@ pub(crate) fn explain_decoding(error: StateMachineError) -> String {
 }
 
 fn explain(what: &str, error: &StateMachineError) -> String {
-    match error.is::<postcard::Error>() {
+    match error.is::<PostcardError>() {
         true => format!("{what}: {error}; {POSTCARD_LIMITS}"),
         false => format!("{what}: {error}"),
     }
@@ -188,8 +190,9 @@ fn explain(what: &str, error: &StateMachineError) -> String {
 /// Encodes `value` with postcard, and appends `behind`. Allocates exactly as much memory as needed, because
 /// the log cache keeps the result for a while.
 pub(crate) fn encode(value: &impl Serialize, behind: &[u8]) -> Result<Bytes, StateMachineError> {
-    let bytes = postcard::serialize_with_flavor(value, Size::default())? + behind.len();
-    let mut encoded = postcard::to_extend(value, Vec::with_capacity(bytes))?;
+    let bytes = postcard::serialized_size(value).map_err(PostcardError::from)? + behind.len();
+    let mut encoded = Vec::with_capacity(bytes);
+    postcard::to_extend(value, &mut encoded).map_err(PostcardError::from)?;
     encoded.extend_from_slice(behind);
     Ok(encoded.into())
 }
@@ -197,7 +200,7 @@ pub(crate) fn encode(value: &impl Serialize, behind: &[u8]) -> Result<Bytes, Sta
 /// Decodes a value that [`encode`] has written. Also fails if there are more bytes, because then another
 /// version of the type wrote them.
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, StateMachineError> {
-    match postcard::take_from_bytes(bytes)? {
+    match stored::take(bytes)? {
         (value, []) => Ok(value),
         (_, rest) => Err(format!("the command has {} unexpected bytes", rest.len()).into()),
     }

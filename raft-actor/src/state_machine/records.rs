@@ -31,7 +31,7 @@ pub const POSITION: &[u8] = b"position";
 /// otherwise 0.
 pub(crate) fn position_record(contained: &SnapshotMeta) -> (Vec<u8>, Vec<u8>) {
     // Encoding into memory does not fail. If it did, the next start would reject the empty record.
-    (POSITION.to_vec(), postcard::to_allocvec(contained).unwrap_or_default())
+    (POSITION.to_vec(), postcard::to_vec(contained).unwrap_or_default())
 }
 
 /// Returns which entries the state contains. If there is no record, it contains none.

@@ -58,7 +58,7 @@ impl UnreliableNode {
 }
 
 fn take_one(count: &AtomicU64) -> bool {
-    count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
+    count.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
 }
 
 struct UnreliableConnection(Arc<UnreliableNode>);

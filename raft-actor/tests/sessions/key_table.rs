@@ -86,7 +86,7 @@ impl<const P: bool> BatchSource<State<P>> for Entry {
 type Key = ([u8; 16], [u8; 8], [u8; 8], Duration, u64, u64);
 
 fn write<const P: bool>(state: &mut State<P>, now: u64, key: Key, command: &Bytes) -> SessionOutput<Bytes> {
-    let bytes = postcard::to_allocvec(&(4_u8, 4_u8, key, command)).unwrap();
+    let bytes = postcard::to_vec(&(4_u8, 4_u8, key, command)).unwrap();
     let mut entry = Entry(Some(Position::default().with_time(ClusterTime(now))), bytes.into(), None);
     state.apply_batch(&mut Batch::new(&mut entry)).unwrap();
     entry.2.unwrap()

@@ -292,9 +292,9 @@ fn a_full_session_accepts_only_its_lowest_write() {
 
 #[test]
 fn sessions_add_one_byte_to_a_command_without_a_session() {
-    let plain = postcard::to_allocvec(&300_u64).expect("the command can be encoded");
+    let plain = postcard::to_vec(&300_u64).expect("the command can be encoded");
     let wrapped =
-        postcard::to_allocvec(&SessionCommand::WithoutSession(300_u64)).expect("the command can be encoded");
+        postcard::to_vec(&SessionCommand::WithoutSession(300_u64)).expect("the command can be encoded");
     assert_eq!(wrapped.len(), plain.len() + 1);
 }
 

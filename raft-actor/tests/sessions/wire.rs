@@ -79,7 +79,7 @@ impl BatchSource<Sessions<Echo>> for Logged {
     }
 
     fn reply(&mut self, output: SessionOutput<u8>) {
-        self.1 = postcard::to_allocvec(&output).unwrap();
+        self.1 = postcard::to_vec(&output).unwrap();
     }
 
     fn records(&mut self) -> Vec<RecordChange> {
@@ -112,7 +112,7 @@ fn each_built_in_command_gets_the_released_reply() {
         assert_eq!(entry.1, reply, "{command:?}");
         let decoded = Sessions::<Echo>::decode_command(&command.clone().into()).unwrap();
         assert_eq!(Sessions::<Echo>::encode_command(&decoded).unwrap(), command);
-        assert!(postcard::to_allocvec(&decoded).is_err(), "no request can contain it");
+        assert!(postcard::to_vec(&decoded).is_err(), "no request can contain it");
         assert!(postcard::from_bytes::<SessionCommand<u8>>(&command).is_err());
     }
 }

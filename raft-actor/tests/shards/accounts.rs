@@ -3,12 +3,7 @@
 //! The first release uses JSON. The second one reads that too, but writes a binary format for commands with a
 //! memo, and for snapshots once its version is in force. From then on, a payment also costs a fee.
 
-use std::{
-    cell::Cell,
-    collections::BTreeMap,
-    io::{self, Read},
-    time::Duration,
-};
+use std::{cell::Cell, collections::BTreeMap, io::Read, time::Duration};
 
 use bytes::Bytes;
 use raft_actor::{
@@ -236,7 +231,7 @@ impl StateMachine for Bank {
 
     fn encode_command(order: &Order) -> Result<Bytes, StateMachineError> {
         if order.memo.is_some() || has(Bug::WritesNewCommandsEarly) {
-            return Ok(postcard::to_allocvec(&(BINARY, order))?.into());
+            return Ok(postcard::to_vec(&(BINARY, order))?.into());
         }
         let (account, number) = (order.account.clone(), order.number);
         let json = OldBank::encode_command(&match order.action {
@@ -270,9 +265,7 @@ impl StateMachine for Bank {
         if has(Bug::SnapshotOmitsReceipts) {
             copy.receipts = 0;
         }
-        Some(Box::new(move |writer| {
-            postcard::to_io(&(BINARY, copy), writer).map(drop).map_err(io::Error::other)
-        }))
+        Some(Box::new(move |writer| writer.write_all(&postcard::to_vec(&(BINARY, copy)).unwrap())))
     }
 
     fn check_snapshot(reader: &mut dyn Read) -> Result<(), StateMachineError> {

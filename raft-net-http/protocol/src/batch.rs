@@ -48,7 +48,7 @@ pub struct ResultHead {
 
 /// Appends a frame to `body`.
 pub fn write_frame(body: &mut Vec<u8>, head: &impl Serialize, content: &[u8]) {
-    postcard::to_io(&(head, content.len()), &mut *body).expect("a head has only numbers and text");
+    postcard::to_extend(&(head, content.len()), body).expect("a head has only numbers and text");
     body.extend_from_slice(content);
 }
 
@@ -63,7 +63,7 @@ pub fn read_frame<H: DeserializeOwned>(body: &[u8]) -> Result<Option<(H, Range<u
             let start = body.len() - rest.len();
             Ok(Some((head, start..start + length)))
         }
-        Ok(_) | Err(postcard::Error::DeserializeUnexpectedEnd) => Ok(None),
-        Err(error) => Err(error.to_string()),
+        Ok(_) | Err(postcard::DeserializerError::Decode(postcard::DecodeError::Pop(_))) => Ok(None),
+        Err(error) => Err(raft_actor::internal::PostcardError::from(error).to_string()),
     }
 }

@@ -7,7 +7,7 @@ use actix_web::{
     http::{StatusCode, header::HeaderValue},
     web::Bytes,
 };
-use raft_actor::internal::request_fingerprint;
+use raft_actor::internal::{PostcardError, request_fingerprint};
 use raft_actor::{BatchStateMachine, Encoding};
 use raft_actor_protocol::{
     ApiError,
@@ -90,7 +90,7 @@ impl Format {
             Format::Postcard => match postcard::take_from_bytes(body) {
                 Ok((value, [])) => Ok(value),
                 Ok((_, rest)) => Err(format!("{} bytes too many", rest.len())),
-                Err(error) => Err(error.to_string()),
+                Err(error) => Err(PostcardError::from(error).to_string()),
             },
         };
         decoded.map(|Limited(value)| value).map_err(|error| unreadable(&error))
@@ -100,7 +100,7 @@ impl Format {
     pub(super) fn encode(self, value: &impl Serialize) -> Result<Vec<u8>, String> {
         match self {
             Format::Json => serde_json::to_vec(value).map_err(|error| error.to_string()),
-            Format::Postcard => postcard::to_allocvec(value).map_err(|error| error.to_string()),
+            Format::Postcard => postcard::to_vec(value).map_err(|it| PostcardError::from(it).to_string()),
             Format::MessagePack => {
                 Ok(Encoding::MessagePack.encode(value).map_err(|error| error.to_string())?.into())
             }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use raft_actor::{
     entry::{Entries, Entry, Payload, SnapshotMeta},
     error::WriteError,
+    internal::PostcardError,
     membership::Membership,
     message::{
         AnnounceAddress, AppendEntries, AppendEntriesReply, AppendOutcome, Envelope, ForwardMembershipChange,
@@ -398,6 +399,6 @@ fn membership(bytes: &[u8]) -> Result<Membership, String> {
 }
 
 fn decode_exact<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    let (value, rest) = postcard::take_from_bytes(bytes).map_err(|error| error.to_string())?;
+    let (value, rest) = postcard::take_from_bytes(bytes).map_err(|it| PostcardError::from(it).to_string())?;
     if rest.is_empty() { Ok(value) } else { Err(format!("{} unexpected bytes", rest.len())) }
 }

@@ -294,7 +294,7 @@ fn put_payload(bytes: &mut [u8], payload: &Payload) -> (u8, usize) {
 }
 
 pub(crate) fn membership_bytes(membership: &Membership) -> Vec<u8> {
-    postcard::to_allocvec(membership)
+    postcard::to_vec(membership)
         .expect("a membership consists of sets and strings, which Postcard can always encode")
 }
 
@@ -381,7 +381,7 @@ pub(crate) fn descriptors(header: &FrameHeader, bytes: &[u8]) -> Result<Vec<Desc
     }
     let mut start = 0;
     let mut all = Vec::with_capacity(header.entries as usize);
-    for (number, bytes) in bytes.chunks_exact(DESCRIPTOR_BYTES).enumerate() {
+    for (number, bytes) in bytes.as_chunks::<DESCRIPTOR_BYTES>().0.iter().enumerate() {
         let index = header.first_index.0.saturating_add(number as u64);
         let id = LogId::new(Term(u64_at(bytes, 8)), LogIndex(index));
         let (kind, time) = (bytes[16], ClusterTime(u64_at(bytes, 16) >> 8));

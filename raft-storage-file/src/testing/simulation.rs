@@ -269,7 +269,7 @@ where
 
 /// Selects a byte. Zeros are mostly padding and free space.
 fn used_offset(bytes: &[u8], random: &mut fastrand::Rng) -> Option<usize> {
-    let used = bytes.chunks_exact(32).enumerate().filter(|(_, chunk)| *chunk != [0; 32]);
+    let used = bytes.as_chunks::<32>().0.iter().enumerate().filter(|(_, chunk)| **chunk != [0; 32]);
     Some(random.choice(Vec::from_iter(used))?.0 * 32 + random.usize(..32))
 }
 

@@ -102,7 +102,7 @@ impl Link {
     async fn send_parts(&mut self, batch: &[Envelope]) -> Result<(), AnyError> {
         // After an error, or if the node drops this future, the link stays broken.
         let (parts, responses) = self.call.take().ok_or("the connection is broken")?;
-        let mut rest = Bytes::from(postcard::to_stdvec(batch)?);
+        let mut rest = Bytes::from(postcard::to_vec(batch)?);
         while !rest.is_empty() {
             let data = rest.split_to(rest.len().min(PART_BYTES));
             timeout(TIMEOUT, parts.send(Part { data, is_last: rest.is_empty() })).await??;

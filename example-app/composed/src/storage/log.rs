@@ -154,7 +154,7 @@ fn store(transaction: &WriteTransaction, write: &LogWrite) -> Result<(), AnyErro
         if entry.id.index.0 != index {
             return broken_contract("the entries of the write do not continue the log");
         }
-        rows.insert((LOG, index), with_checksum(&postcard::to_stdvec(entry)?))?;
+        rows.insert((LOG, index), with_checksum(&postcard::to_vec(entry)?))?;
     }
     Ok(())
 }

@@ -51,7 +51,7 @@ pub(super) fn put(
     name: &str,
     value: &impl Serialize,
 ) -> Result<(), AnyError> {
-    records.insert(name, with_checksum(&postcard::to_stdvec(value)?))?;
+    records.insert(name, with_checksum(&postcard::to_vec(value)?))?;
     Ok(())
 }
 

@@ -51,6 +51,7 @@ pub(super) async fn open_socket(
 ) -> Result<HttpResponse, actix_web::Error> {
     let (response, session, messages) = actix_ws::handle(&request, payload)?;
     let messages = messages.max_frame_size(REQUEST_BYTES_MAX).aggregate_continuations();
+    let messages = messages.max_continuation_size(REQUEST_BYTES_MAX);
     let mut stream: WatchStream = WatchStream::new(keys);
     if requires_leader(&request) {
         stream.require_leader().await;

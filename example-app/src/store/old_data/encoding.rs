@@ -50,7 +50,7 @@ enum Operand {
     Lease(i64),
 }
 
-pub(crate) fn decode_command(bytes: &[u8]) -> postcard::Result<Command> {
+pub(crate) fn decode_command(bytes: &[u8]) -> Result<Command, raft_actor::internal::PostcardError> {
     Ok(match postcard::from_bytes(bytes)? {
         FirstCommand::Put(put) => Command::Put(put),
         FirstCommand::DeleteRange(delete) => Command::DeleteRange(delete),
@@ -124,7 +124,7 @@ pub(crate) fn encode_output(term: u64, response: &Response) -> Option<Bytes> {
         Ok(reply) => Ok(first_reply(reply)?),
         Err(error) => Err(ERRORS.iter().position(|known| known == error)?),
     };
-    postcard::to_allocvec(&FirstResponse { revision: response.revision, term, result }).ok().map(Bytes::from)
+    postcard::to_vec(&FirstResponse { revision: response.revision, term, result }).ok().map(Bytes::from)
 }
 
 fn first_reply(reply: &Reply) -> Option<FirstReply> {
@@ -156,7 +156,7 @@ pub(crate) fn convert_output(bytes: &[u8]) -> Option<Bytes> {
         Ok(first) => Ok(reply(first)),
         Err(position) => Err(*ERRORS.get(position)?),
     };
-    postcard::to_allocvec(&Response { revision, result }).ok().map(Bytes::from)
+    postcard::to_vec(&Response { revision, result }).ok().map(Bytes::from)
 }
 
 fn reply(first: FirstReply) -> Reply {

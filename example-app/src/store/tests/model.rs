@@ -279,11 +279,11 @@ proptest! {
 
     #[test]
     fn commands_and_responses_can_be_encoded_and_decoded(command in some_command()) {
-        let encoded = postcard::to_allocvec(&command).expect("every command can be encoded");
+        let encoded = postcard::to_vec(&command).expect("every command can be encoded");
         let decoded: Command = postcard::from_bytes(&encoded).expect("every command can be decoded");
         prop_assert_eq!(&decoded, &command);
         let response = Store::default().apply(ClusterTime(3), command);
-        let encoded = postcard::to_allocvec(&response).expect("every response can be encoded");
+        let encoded = postcard::to_vec(&response).expect("every response can be encoded");
         let decoded: Response = postcard::from_bytes(&encoded).expect("every response can be decoded");
         prop_assert_eq!(decoded, response);
     }

@@ -110,7 +110,7 @@ fn the_encoding_of_commands_does_not_change() {
         (Command::Alarm(alarm), &[5, 1, 2, 1]),
     ];
     for (command, bytes) in encoded {
-        assert_eq!(postcard::to_allocvec(&command).as_deref(), Ok(bytes));
+        assert_eq!(postcard::to_vec(&command).as_deref(), Ok(bytes));
         assert_eq!(postcard::from_bytes(bytes), Ok(command));
     }
 }

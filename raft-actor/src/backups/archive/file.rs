@@ -56,7 +56,7 @@ impl Batch {
 
     pub(super) fn add(&mut self, read: AppliedEntries) -> io::Result<()> {
         for entry in read.entries.iter() {
-            postcard::to_io(entry, &mut self.entries).map_err(io::Error::other)?;
+            postcard::to_extend(entry, &mut self.entries).map_err(io::Error::other)?;
             (self.last.last, self.last.time) = (entry.id, entry.time);
             if is_command(entry) {
                 self.head.last_command = entry.id.index;
@@ -80,7 +80,7 @@ impl Batch {
     ) -> io::Result<(FileName, Bytes)> {
         let format: u8 = if self.entries.is_empty() { FORMAT_OF_MARKS } else { FORMAT };
         let (first, last) = (self.head.previous.index.next(), self.last.last.index);
-        let head: Vec<u8> = postcard::to_allocvec(&Head { marks, ..self.head }).map_err(io::Error::other)?;
+        let head: Vec<u8> = postcard::to_vec(&Head { marks, ..self.head }).map_err(io::Error::other)?;
         let snapshot = SnapshotMeta { id, ..self.last };
         let header = Header { cluster_id: writer.cluster, node_id: writer.node, snapshot };
         let mut file: Vec<u8> = Vec::with_capacity(self.entries.len() + head.len() + (16 << 10));
@@ -110,7 +110,7 @@ impl<'a> Opened<'a> {
             return Err(io::Error::new(ErrorKind::Unsupported, problem));
         }
         reader.by_ref().take(u32::from_le_bytes(length).into()).read_to_end(&mut head)?;
-        let head: Head = postcard::from_bytes(&head).map_err(invalid)?;
+        let head: Head = crate::stored::take(&head).map_err(invalid)?.0;
         let SnapshotMeta { last, membership, .. } = &reader.header().snapshot;
         let content = (head.previous.index.next(), last.index, membership.genesis());
         match content == (name.first, name.last, name.writer.genesis) {
@@ -138,7 +138,7 @@ pub(super) fn read_entries(name: FileName, source: &mut dyn Read) -> io::Result<
     let mut rest: &[u8] = &bytes;
     while !rest.is_empty() {
         let entry: Entry;
-        (entry, rest) = postcard::take_from_bytes(rest).map_err(invalid)?;
+        (entry, rest) = crate::stored::take(rest).map_err(invalid)?;
         entries.push(entry);
     }
     match entries.iter().map(|entry| entry.id.index.0).eq(name.first.0..=name.last.0) {

@@ -103,7 +103,7 @@ impl Timeline {
         match place.checked_sub(1).filter(|_| next.from_ms > time_ms).map(|it| self.marks[it]) {
             None => Ok(Moment { mark: next, index_max, distant_next: None }),
             Some(mark) => {
-                let distant_next: Option<Mark> = Some(next).filter(|_| time_ms - mark.to_ms > VALID_MS);
+                let distant_next: Option<Mark> = (time_ms - mark.to_ms > VALID_MS).then_some(next);
                 Ok(Moment { mark, index_max, distant_next })
             }
         }

@@ -120,7 +120,7 @@ impl Receipts {
         let mut new = Vec::with_capacity(old.len() + receipt.map_or(0, |it| it.0.len() + 10));
         new.extend_from_slice(&old[..start]);
         if let Some(Receipt(bytes)) = receipt {
-            new = postcard::to_extend(&bytes.len(), new).expect("postcard encodes a number");
+            postcard::to_extend(&bytes.len(), &mut new).expect("postcard encodes a number");
             new.extend_from_slice(bytes);
         }
         new.extend_from_slice(&old[end..]);

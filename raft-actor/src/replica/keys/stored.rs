@@ -44,7 +44,7 @@ impl KeyTable {
     pub(crate) fn snapshot_start(&self) -> io::Result<Vec<u8>> {
         match self.receipts.count {
             0 => Ok(Vec::new()),
-            count => postcard::to_allocvec(&(FORMAT, count)).map_err(io::Error::other),
+            count => postcard::to_vec(&(FORMAT, count)).map_err(io::Error::other),
         }
     }
 

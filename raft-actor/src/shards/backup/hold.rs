@@ -201,5 +201,5 @@ pub(crate) async fn hold_deliveries(router: &Router, backup: u64, millis: u64) -
     let leads =
         groups.into_iter().map(|group| async move { router.replicas.leads(group).await.then_some(group) });
     let held: Held = (stamp, join_all(leads).await.into_iter().flatten().collect());
-    Ok(Reply::Held(postcard::to_allocvec(&held).map_err(unreachable)?.into()))
+    Ok(Reply::Held(postcard::to_vec(&held).map_err(unreachable)?.into()))
 }

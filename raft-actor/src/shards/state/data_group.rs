@@ -597,7 +597,7 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
     }
 
     fn decode_command(bytes: &Bytes) -> Result<Self::Command, StateMachineError> {
-        Ok(match postcard::take_from_bytes(bytes)? {
+        Ok(match crate::stored::take(bytes)? {
             (GroupCommand::Write(shard, ()), write) => {
                 GroupCommand::Write(shard, Sessions::<S>::decode_command(&bytes.slice_ref(write))?)
             }
@@ -714,9 +714,9 @@ impl Head {
         let Some((&FORMAT, stages)) = head.split_first() else {
             return Err("the snapshot of the group has an unknown format; upgrade this node".into());
         };
-        let (stages, rest) = postcard::take_from_bytes(stages)?;
+        let (stages, rest) = crate::stored::take(stages)?;
         let idle_entries = match rest.split_first() {
-            Some((Head::MINOR.., added)) => postcard::from_bytes(added)?,
+            Some((Head::MINOR.., added)) => crate::stored::take(added)?.0,
             _ => BTreeMap::new(),
         };
         Ok(Head { stages, idle_entries })

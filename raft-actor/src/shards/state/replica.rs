@@ -93,7 +93,7 @@ impl Replica {
     /// Carries out a `Request::Stages`.
     pub(crate) async fn list_stages(&self) -> Outcome {
         let stages = self.read(|shards| shards.stages()).await.map_err(write_error)?;
-        Ok(Reply::Stages(postcard::to_allocvec(&stages).map_err(unreachable)?.into()))
+        Ok(Reply::Stages(postcard::to_vec(&stages).map_err(unreachable)?.into()))
     }
 
     /// Takes a snapshot that is expected to fail, which puts the reason into the status.

@@ -83,7 +83,7 @@ impl<S: Sharded> Shard<S> {
         let machine = self.machine.snapshot()?.ok_or(missing)?;
         let head = (self.index, self.time_at(now), now.max(self.group_time));
         Ok(Box::new(move |writer| {
-            postcard::to_io(&head, &mut *writer).map_err(io::Error::other)?;
+            writer.write_all(&postcard::to_vec(&head).map_err(io::Error::other)?)?;
             machine(writer)
         }))
     }
@@ -99,7 +99,7 @@ impl<S: Sharded> Shard<S> {
     }
 
     fn restore_with(records: &Records, bytes: &[u8]) -> Result<Shard<S>, StateMachineError> {
-        let ((index, time, group_time), mut rest) = postcard::take_from_bytes(bytes)?;
+        let ((index, time, group_time), mut rest) = crate::stored::take(bytes)?;
         let mut machine = Sessions::default();
         machine.restore(records, &mut rest)?;
         Ok(Shard { machine, index, idle_entries: 0, time, group_time })
@@ -107,7 +107,7 @@ impl<S: Sharded> Shard<S> {
 
     /// Checks that the application accepts a snapshot, and can restore it.
     pub(super) fn check_snapshot(bytes: &[u8]) -> Result<(), StateMachineError> {
-        let (_, mut rest) = postcard::take_from_bytes::<(LogIndex, ClusterTime, ClusterTime)>(bytes)?;
+        let (_, mut rest) = crate::stored::take::<(LogIndex, ClusterTime, ClusterTime)>(bytes)?;
         Sessions::<S>::check_snapshot(&mut rest)?;
         Shard::<S>::restore(bytes).map(drop)
     }

@@ -157,7 +157,7 @@ impl Write for Named<'_> {
 }
 
 pub(crate) fn folder_of(path: &Path) -> &Path {
-    path.parent().filter(|it| *it != "").unwrap_or(Path::new("."))
+    path.parent().filter(|it| !it.is_empty()).unwrap_or(Path::new("."))
 }
 
 fn cannot_write(path: &Path) -> impl Fn(io::Error) -> io::Error {

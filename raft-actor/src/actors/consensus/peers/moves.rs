@@ -128,7 +128,7 @@ impl Peers {
             && raft.standing().admits_nodes
             && !raft.contact(node).has_empty_disk
         {
-            self.addresses.admit(node, Some(address).filter(|_| !raft.contact(node).is_in_contact), now);
+            self.addresses.admit(node, (!raft.contact(node).is_in_contact).then_some(address), now);
             self.update_route(node, raft);
         }
     }

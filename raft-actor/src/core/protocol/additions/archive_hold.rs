@@ -39,7 +39,7 @@ impl Unarchived {
     /// Returns the entry `after`, or a later one if the log has been compacted. `None` unless it is applied.
     pub(crate) fn previous(&self, after: LogIndex) -> Option<LogId> {
         let index: LogIndex = after.max(self.terms.purged().index);
-        Some(LogId::new(self.terms.term_at(index)?, index)).filter(|_| index <= self.last)
+        (index <= self.last).then_some(LogId::new(self.terms.term_at(index)?, index))
     }
 }
 

@@ -161,7 +161,7 @@ impl Protocol {
         let mut extensions = if has_bounds { self.known_bounds() } else { Extensions::default() };
         extensions.set(self.idle_time());
         extensions.set(self.kept_at_stop().as_ref());
-        postcard::to_allocvec(&extensions).ok().filter(|_| !extensions.is_empty())
+        postcard::to_vec(&extensions).ok().filter(|_| !extensions.is_empty())
     }
 
     /// Call this once the core knows its snapshot.

@@ -198,7 +198,7 @@ impl<W: ShardedWorkload, S: Sharded> BatchStateMachine for Observed<W, S> {
         let Some(view) = self.machine.snapshot()? else { return Ok(None) };
         let progress: Progress = (self.shard, self.entries, self.version, self.floor);
         let header: Header = (progress, is_current::<W, S>(), digest_of(&mut self.machine)?);
-        let header: Vec<u8> = postcard::to_allocvec(&header)?;
+        let header: Vec<u8> = postcard::to_vec(&header)?;
         Ok(Some(Box::new(move |writer| {
             writer.write_all(&header)?;
             view(writer)

@@ -140,7 +140,7 @@ impl<W: Workload> BatchStateMachine for MonitoredStateMachine<W> {
         let applied = LogIndex(u64::from_le_bytes(applied));
         self.context.monitor.restoring(self.context.node, applied, self.version());
         let mut records = records.clone();
-        records.insert(APPLIED.to_vec(), postcard::to_allocvec(&applied.0)?);
+        records.insert(APPLIED.to_vec(), postcard::to_vec(&applied.0)?);
         self.sessions.restore(&records, reader)?;
         self.applied = applied;
         Ok(())
@@ -198,7 +198,7 @@ impl<W: Workload> BatchSource<Sessions<DurableMachine<WithDeadline<W::Machine>>>
     }
 
     fn records(&mut self) -> Vec<RecordChange> {
-        let applied = postcard::to_allocvec(&self.applied.0).unwrap_or_default();
+        let applied = postcard::to_vec(&self.applied.0).unwrap_or_default();
         self.batch.records().chain([(APPLIED.to_vec(), Some(applied))]).collect()
     }
 }
