@@ -140,7 +140,8 @@ impl<S: BatchStateMachine> Connection<S> for Node<Sessions<S>> {
 pub struct ClientConfig {
     /// Timeout of one call, including all its attempts. Default: 10 s.
     pub deadline: Duration,
-    /// Timeout of one attempt. After it has passed, the client tries another node. Default: 2 s.
+    /// Timeout of one attempt. After it has passed, the client tries another node. Default: 3 s,
+    /// because an overloaded node lets a request wait for up to 2.5 s.
     pub attempt_timeout: Duration,
     /// Shortest pause between two attempts. Default: 5 ms.
     pub backoff_min: Duration,
@@ -154,7 +155,7 @@ impl Default for ClientConfig {
     fn default() -> ClientConfig {
         ClientConfig {
             deadline: Duration::from_secs(10),
-            attempt_timeout: Duration::from_secs(2),
+            attempt_timeout: Duration::from_secs(3),
             backoff_min: Duration::from_millis(5),
             backoff_max: Duration::from_millis(500),
             limits: SessionLimits::default(),
