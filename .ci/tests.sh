@@ -144,6 +144,7 @@ step_panic_seeds() { run_seeds 1000 1000000 1001000; }
 step_store_seeds() { run_seeds 500 2000000 2000500; }
 step_change_seeds() { run_seeds 500 3000000 3000500; }
 step_key_seeds() { run_seeds 250 4000000 4000250; }
+step_overload_seeds() { run_seeds 250 5000000 5000250; }
 
 step_torture() {
     need_program ip iproute2

@@ -20,6 +20,7 @@
 //! The cluster then rejects the write if it has already applied a write that the client sent after giving up.
 
 use std::{
+    any::{Any, type_name},
     collections::BTreeSet,
     fmt,
     sync::{
@@ -33,6 +34,7 @@ use async_trait::async_trait;
 use tokio::sync::Notify;
 
 use crate::{
+    actors::messages::Reader,
     error::{ClientError, ReadError, SessionError, WriteError, wording::Rejection},
     node::{Consistency, Node, downcast},
     runtime::{Backoff, BoxFuture, Runtime, SharedRuntime, sleep, timeout},
@@ -125,12 +127,18 @@ impl<S: BatchStateMachine> Connection<S> for Node<Sessions<S>> {
         S: Queries,
     {
         let allowance = Allowance::current();
-        let answer = move |sessions: &Sessions<S>, now| {
-            let answer = guarded(|| Ok(sessions.answer_at(now, query))).map_err(failed_query)?;
+        let answer = move |seen: &dyn Any, now| {
+            let answer = || match S::ANSWER_IN_VIEW.filter(|_| !seen.is::<Sessions<S>>()) {
+                Some(answer_in_view) => Ok(answer_in_view(seen, now, query)),
+                None => Ok(downcast::<Sessions<S>>(seen).answer_at(now, query)),
+            };
+            let answer = guarded(answer).map_err(failed_query)?;
             let is_admitted = allowance.is_none_or(|it| it.admits(S::ENCODING, &answer));
             is_admitted.then_some(answer).ok_or_else(answer_too_large)
         };
-        self.read_with_time(consistency, answer).await?
+        let reader =
+            Reader { takes_view: S::ANSWER_IN_VIEW.is_some(), ..self.client(type_name::<S::Query>()) };
+        self.submit_read(consistency, reader, answer).await?
     }
 }
 

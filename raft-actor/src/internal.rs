@@ -20,7 +20,9 @@ pub use crate::{
     runtime::time::Backoff,
     state_machine::{
         allowance::Allowance,
-        backend::{Backend, DatabaseFailure, DatabaseMonitor, DatabaseWork, SharedMonitor},
+        backend::{
+            AnswerInView, Backend, DatabaseFailure, DatabaseMonitor, DatabaseWork, ReadView, SharedMonitor,
+        },
         blame::outside_command,
         comparison::check_unchanged,
         digest::{build_id, build_of, request_fingerprint, request_hash},

@@ -211,6 +211,7 @@ impl Shared {
             missing_methods: self.missing.names(),
             has_http_transport: self.missing.has_http_transport.load(Ordering::Relaxed),
             is_fire_slow: self.deadline_meter.is_fire_slow(now),
+            slow_read: self.deadline_meter.slow_read(now),
             ..status
         })
     }
@@ -310,7 +311,8 @@ impl<S: BatchStateMachine> Node<S> {
         consistency: Consistency,
         look: impl FnOnce(&S) -> R + Send + 'static,
     ) -> Result<R, ReadError> {
-        self.read_any_with_time(consistency, move |state, _| look(downcast(state))).await
+        let reader = self.client(std::any::type_name_of_val(&look));
+        self.submit_read(consistency, reader, move |state, _| look(downcast(state))).await
     }
 
     /// Does the same as [`Node::read_with`], and also passes the time of the cluster to `look`, for example
@@ -327,7 +329,8 @@ impl<S: BatchStateMachine> Node<S> {
         consistency: Consistency,
         look: impl FnOnce(&S, ClusterTime) -> R + Send + 'static,
     ) -> Result<R, ReadError> {
-        self.read_any_with_time(consistency, move |state, now| look(downcast(state), now)).await
+        let reader = self.client(std::any::type_name_of_val(&look));
+        self.submit_read(consistency, reader, move |state, now| look(downcast(state), now)).await
     }
 
     /// Waits until the state of this node meets a condition. Calls `look` on the current state, and again

@@ -33,7 +33,9 @@ pub(crate) mod result;
 mod serde_machine;
 
 pub(crate) use allowance::Allowance;
-pub(crate) use backend::{Backend, DatabaseFailure, DatabaseMonitor, DatabaseWork, SharedMonitor};
+pub(crate) use backend::{
+    AnswerInView, Backend, DatabaseFailure, DatabaseMonitor, DatabaseWork, ReadView, SharedMonitor,
+};
 pub(crate) use batch::outbox_of;
 pub use batch::{Batch, BatchEntry, BatchSource, BatchStateMachine};
 pub(crate) use blame::{outside_command, take_failed_outside};
@@ -518,6 +520,10 @@ pub trait Queries: BatchStateMachine {
 
     /// The answer to a query.
     type Answer: Serialize + DeserializeOwned + Send + 'static;
+
+    /// Lets the queries of our store run beside its commands.
+    #[doc(hidden)]
+    const ANSWER_IN_VIEW: Option<AnswerInView<Self::Query, Self::Answer>> = None;
 
     /// Answers a query. The node applies no commands in the meantime.
     fn answer(&self, query: Self::Query) -> Self::Answer;

@@ -160,6 +160,9 @@ pub struct Status {
     /// this node's time.
     #[serde(default)]
     pub is_fire_slow: bool,
+    /// Set if a read has taken a second or more within the last minute. Names the slowest one and its time.
+    #[serde(default)]
+    pub slow_read: Option<String>,
     /// Set if the node has refused requests within the last minute, because they would have waited for more
     /// than half of `request_timeout`. Names their kind and their cost.
     #[serde(default)]

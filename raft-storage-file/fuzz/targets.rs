@@ -165,11 +165,10 @@ fn repair(disk: &SimulatedDisk) {
     for path in disk.paths() {
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         disk.damage(&path, |content| match name.as_str() {
-            "META" => content
-                .as_chunks_mut::<4096>()
-                .0
-                .iter_mut()
-                .for_each(|copy| put_checksum(copy, crc32c::crc32c(&copy[8..64]))),
+            "META" => content.as_chunks_mut::<4096>().0.iter_mut().for_each(|copy| {
+                let crc = crc32c::crc32c(&copy[8..64]);
+                put_checksum(copy, crc);
+            }),
             _ if !in_log(&path) => {
                 content.as_chunks_mut::<{ 64 << 10 }>().0.iter_mut().enumerate().for_each(|(slot, bytes)| {
                     let crc = crc32c::crc32c_append(crc32c::crc32c(&[slot as u8]), &bytes[8..64]);

@@ -14,6 +14,9 @@ mod file;
 mod health;
 mod key;
 mod key_shapes;
+mod lease;
+#[cfg(all(test, feature = "testkit"))]
+mod lease_tests;
 mod machine;
 mod monitor;
 pub(crate) mod opening;
@@ -29,6 +32,7 @@ mod snapshot;
 mod standalone;
 mod table;
 mod transaction;
+mod turns;
 mod unlisted;
 
 use raft_actor::{ClusterTime, Position};

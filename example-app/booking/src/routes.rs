@@ -18,7 +18,7 @@ use crate::machine::{self, Booking, Change, Command, NewBooking, Refusal, Rooms,
 
 type Raft = StoreService<Rooms>;
 
-/// How many bookings the availability of a room lists. Commands wait for a read.
+/// How many bookings the availability of a room lists.
 const SPANS_MAX: usize = 1000;
 
 pub(crate) async fn serve(raft: Raft, login: Login) -> ExitCode {

@@ -3,13 +3,15 @@
 //!
 //! The state machine does its work on a worker thread, so it can be slow without delaying heartbeats.
 //! Everything that arrives in the meantime is the next batch, as far as it fits into a [`slice`](mod@slice).
-//! With [`Config::apply_inline`], commands and reads run on the thread of the actors instead.
+//! With [`Config::apply_inline`], commands and reads run on the thread of the actors instead. The reads of a
+//! store can continue [beside the commands](long_reads).
 
 mod any_machine;
 mod database;
 mod digests;
 mod housekeeping;
 mod last_snapshot;
+mod long_reads;
 mod read_back;
 mod read_queue;
 mod read_time;
@@ -40,6 +42,7 @@ pub(crate) use self::{
 use self::{
     database::{as_no_space, read_error},
     housekeeping::{Sizes, View},
+    long_reads::LongReads,
     read_back::with_read_back,
     results::Results,
     skips::Skips,
@@ -55,7 +58,6 @@ use crate::{
     error::{SnapshotError, WriteError, panic_message, wording::PANICKED},
     membership::{Membership, decision::ApplyFailure},
     runtime::{
-        SharedRuntime,
         actor::{Actor, Context, yield_once},
         mailbox::Addr,
         on_worker, sleep,
@@ -102,6 +104,7 @@ pub(crate) struct Applier {
     sizes: Sizes,
     /// Without this, a failure of the state machine stops the node.
     rebuilder: Option<Rebuilder>,
+    long_reads: LongReads,
 }
 
 /// Why the applier stops.
@@ -151,8 +154,9 @@ impl Applier {
             read_time: time,
             read_times: (time, time),
             has_mismatch: false,
-            reads: Vec::new(),
-            client_reads: Vec::new(),
+            reads: VecDeque::new(),
+            client_reads: VecDeque::new(),
+            wait_max: config.request_timeout / 2,
             spent: Spent::default(),
             batches: VecDeque::new(),
             next_deadline: None,
@@ -163,7 +167,8 @@ impl Applier {
         };
         let turns = config.apply_inline.then_some(Turns { began: Time(0), since_clock: 0 });
         let (machine, sizes) = (Some(Box::new(machine)), Sizes::new(config, size_bytes));
-        Applier { machine, watchdog, consensus, snapshots, turns, deadline: None, sizes, rebuilder: None }
+        let (deadline, rebuilder, long_reads) = Default::default();
+        Applier { machine, watchdog, consensus, snapshots, turns, deadline, sizes, rebuilder, long_reads }
     }
 
     pub(crate) fn begun(&self) -> Arc<AtomicU64> {
@@ -289,12 +294,12 @@ impl Applier {
         let (before, began, has_entries) = (machine.applied, context.now(), machine.has_entries());
         machine.advance_read_time(began);
         self.watchdog.queue.admit(&mut machine.client_reads, has_entries, began);
-        let result = match &mut self.turns {
+        let has_views: bool = machine.has_reads_with_views();
+        let result = match self.turns.as_mut().filter(|_| !has_views) {
             Some(turns) => machine.run_in_turns(turns, context).await,
             None => {
-                self.watchdog.reads.extend_from_slice(&machine.reads);
-                let runtime: SharedRuntime = context.runtime().clone();
-                let result = self.on_worker(context, move |machine| machine.run(&*runtime)).await?;
+                self.watchdog.reads.extend(machine.reads.iter().cloned());
+                let result = self.run_on_worker(has_views, context).await?;
                 self.watchdog.reads.clear();
                 result
             }
@@ -520,9 +525,11 @@ struct Machine {
     next_deadline: Option<ClusterTime>,
     deadline_meter: Arc<DeadlineMeter>,
     /// These reads need none of the entries in `batches`.
-    reads: Vec<Read>,
+    reads: VecDeque<Read>,
     /// Clones of the queued reads. The next slice runs as many as it has time for.
-    client_reads: Vec<Read>,
+    client_reads: VecDeque<Read>,
+    /// How long the read of a client may wait for others.
+    wait_max: Duration,
     spent: Spent,
     batches: VecDeque<Committed>,
     /// The functions of [`Node::wait_for`](crate::Node::wait_for), by id. The new ones were never called.

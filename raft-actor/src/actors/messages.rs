@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 pub use self::read::Consistency;
 pub(crate) use self::{
     output::{AnyOutput, Pending, Reply},
-    read::{Condition, Read, Veto, downcast},
+    read::{Condition, Read, Reader, Veto, downcast},
     waiter::{EntryWaiter, ReceivedWrite, Waiter},
 };
 use super::expected_disk::ExpectedDisk;

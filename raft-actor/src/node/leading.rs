@@ -1,6 +1,7 @@
 //! Tasks that run only on the leader.
 
 use std::{
+    any::{Any, type_name_of_val},
     future::{Future, pending, poll_fn},
     panic::AssertUnwindSafe,
     pin::pin,
@@ -12,7 +13,7 @@ use futures_util::FutureExt;
 
 use super::{Consistency, Node, Shared, retry::Retry};
 use crate::{
-    actors::messages::{ToConsensus, downcast},
+    actors::messages::{Reader, ToConsensus, downcast},
     error::{ReadError, WriteError},
     runtime::{Affinity, BoxFuture, Runtime as _, Watch, Watcher, sleep, timeout},
     state_machine::{BatchStateMachine, reason_of},
@@ -199,7 +200,19 @@ impl<S: BatchStateMachine> Leading<S> {
         &self,
         look: impl FnOnce(&S) -> R + Send + 'static,
     ) -> Result<R, ReadError> {
-        self.node.read_any(Consistency::Linearizable, move |state| look(downcast(state))).await
+        let reader = Reader { name: type_name_of_val(&look), is_refusable: false, takes_view: false };
+        self.node.submit_read(Consistency::Linearizable, reader, move |state, _| look(downcast(state))).await
+    }
+
+    /// Reads the state, like [`Node::read_beside`]. This is public only for our other crates.
+    #[doc(hidden)]
+    pub async fn read_beside<R: Send + 'static>(
+        &self,
+        name: &'static str,
+        look: impl FnOnce(&dyn Any) -> R + Send + 'static,
+    ) -> Result<R, ReadError> {
+        let reader = Reader { name, is_refusable: false, takes_view: true };
+        self.node.submit_read(Consistency::Linearizable, reader, move |seen, _| look(seen)).await
     }
 
     /// Waits for `duration`, on any runtime.

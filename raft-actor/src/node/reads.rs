@@ -1,7 +1,7 @@
 //! Runs the functions of callers on the state, which has no type here.
 
 use std::{
-    any::Any,
+    any::{Any, type_name_of_val},
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     sync::atomic::Ordering,
 };
@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use super::{Consistency, Node, Shared};
 use crate::{
-    actors::messages::{Read, ToApplier, ToConsensus, Veto},
+    actors::messages::{Read, Reader, ToApplier, ToConsensus, Veto},
     error::ReadError,
     runtime::mailbox::Addr,
     state_machine::BatchStateMachine,
@@ -25,27 +25,36 @@ impl<S: BatchStateMachine> Node<S> {
         consistency: Consistency,
         look: impl FnOnce(&dyn Any) -> R + Send + 'static,
     ) -> Result<R, ReadError> {
-        self.submit_read(consistency, false, |state, _| look(state)).await
+        let reader = Reader { name: type_name_of_val(&look), is_refusable: false, takes_view: false };
+        self.submit_read(consistency, reader, |state, _| look(state)).await
     }
 
-    /// A read of a client. See [`Node::read_with_time`].
-    pub(crate) fn read_any_with_time<R: Send + 'static>(
+    /// Describes a read of a client.
+    pub(crate) fn client(&self, name: &'static str) -> Reader {
+        Reader { name, is_refusable: self.0.machine_type.has_clients, takes_view: false }
+    }
+
+    /// Does the same as [`Node::read_with_time`]. But if the state machine has views, `look` gets one instead
+    /// of the state machine, and runs beside the commands. This is public only for our other crates.
+    #[doc(hidden)]
+    pub fn read_beside<R: Send + 'static>(
         &self,
         consistency: Consistency,
+        name: &'static str,
         look: impl FnOnce(&dyn Any, ClusterTime) -> R + Send + 'static,
     ) -> impl Future<Output = Result<R, ReadError>> {
-        self.submit_read(consistency, self.0.machine_type.has_clients, look)
+        self.submit_read(consistency, Reader { takes_view: true, ..self.client(name) }, look)
     }
 
-    async fn submit_read<R: Send + 'static>(
+    pub(crate) async fn submit_read<R: Send + 'static>(
         &self,
         consistency: Consistency,
-        is_refusable: bool,
+        reader: Reader,
         look: impl FnOnce(&dyn Any, ClusterTime) -> R + Send + 'static,
     ) -> Result<R, ReadError> {
         let permit = self.0.read_permits.try_acquire(0).ok_or(ReadError::Overloaded)?;
         let (reply, result) = oneshot::channel();
-        self.0.consensus.send(ToConsensus::Read(Read::new(consistency, is_refusable, look, reply, permit)));
+        self.0.consensus.send(ToConsensus::Read(Read::new(consistency, reader, look, reply, permit)));
         match result.await.unwrap_or(Err(ReadError::Stopped))? {
             Ok(seen) => Ok(seen),
             Err(panic) => resume_unwind(panic),

@@ -380,9 +380,10 @@ impl Router {
             Request::Query(consistency, query) => {
                 let replica = replica()?;
                 let (application, allowance) = (replica.application, Allowance::current());
-                let answered = replica.read_any_with_time(consistency, move |state, now| {
-                    guarded(|| Ok(application.shards(state).answer(shard, now, query, allowance)))
-                });
+                let answered =
+                    replica.submit_read(consistency, replica.client("query"), move |state, now| {
+                        guarded(|| Ok(application.shards(state).answer(shard, now, query, allowance)))
+                    });
                 let reply = answered.await.map_err(write_error)?;
                 let reply = reply.map_err(failed_query).and_then(|it| it.ok_or_else(answer_too_large));
                 self.readable(reply.map_err(|it| WriteError::Rejected { reason: it.to_string() })?)

@@ -3,15 +3,26 @@
 
 #![allow(missing_docs, reason = "the module is no part of the stable API")]
 
-use std::sync::Arc;
+use std::{any::Any, sync::Arc, time::Duration};
 
 use super::StateMachineError;
-use crate::error::SnapshotError;
+use crate::{
+    error::{ReadError, SnapshotError},
+    types::ClusterTime,
+};
 
 /// The database below a state machine. A state in memory has none, nor does an application's own database.
 pub trait Backend {
     /// Every call returns the same monitor.
     fn monitor(&self) -> Option<SharedMonitor>;
+
+    /// Returns the current state for one read, which later batches do not change. `None` means that reads
+    /// run between batches. With `wait_max`, the read may have to wait that long for larger ones, and may be
+    /// refused.
+    fn view(&self, wait_max: Option<Duration>) -> Option<Arc<dyn ReadView>> {
+        let _ = wait_max;
+        None
+    }
 
     /// Returns to the last commit after a failed batch. The node then calls `load_records` again. An error
     /// means that the disk has failed.
@@ -20,6 +31,20 @@ pub trait Backend {
     /// Copies the database to a new file if its monitor still asks for this. An error changes nothing.
     fn rewrite(&mut self) -> Result<(), StateMachineError>;
 }
+
+/// The state that one read sees. Any thread can use it.
+pub trait ReadView: Send + Sync {
+    fn state(&self) -> &dyn Any;
+
+    /// Frees the state without blocking. Every later access fails.
+    fn end(&self, error: ReadError);
+
+    /// Called after the last access. Returns why the view has ended, if it has.
+    fn finish(&self) -> Option<ReadError>;
+}
+
+/// Answers a query from a [`ReadView::state`].
+pub type AnswerInView<Q, A> = fn(&dyn Any, ClusterTime, Q) -> A;
 
 pub type SharedMonitor = Arc<dyn DatabaseMonitor>;
 

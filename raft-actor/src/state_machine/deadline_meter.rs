@@ -1,5 +1,5 @@
-//! Detects a backlog of deadlines, a slow `fire`, and idempotency keys near their limits. Nothing here
-//! affects the state.
+//! Detects a backlog of deadlines, a slow `fire`, slow reads, and idempotency keys near their limits. Nothing
+//! here affects the state.
 //!
 //! The meter reaches `fire` in a thread-local variable, because it must pass through state machines that wrap
 //! others.
@@ -25,7 +25,9 @@ const SLOW_CALL: Duration = Duration::from_millis(10);
 const SLOW_TOTAL: Duration = Duration::from_secs(1);
 const WINDOW: Duration = Duration::from_secs(10);
 
-/// How long the meter reports the highest usage of a limit for keys.
+const SLOW_READ: Duration = Duration::from_secs(1);
+
+/// How long the meter reports the slowest read, and the highest usage of a limit for keys.
 const USAGE_TIME: Duration = Duration::from_secs(60);
 
 thread_local! {
@@ -43,6 +45,8 @@ pub(crate) struct DeadlineMeter {
     slow_until: AtomicU64,
     /// For all keys and for those of one user: a percentage of the limit, and until when it counts.
     key_usage: Mutex<[(u64, Time); 2]>,
+    /// Its name, its time, and until when it counts.
+    slowest_read: Mutex<(&'static str, Duration, Time)>,
 }
 
 impl DeadlineMeter {
@@ -54,6 +58,7 @@ impl DeadlineMeter {
             window: Mutex::new((Time(0), Duration::ZERO)),
             slow_until: AtomicU64::new(0),
             key_usage: Mutex::new([(0, Time(0)); 2]),
+            slowest_read: Mutex::default(),
         })
     }
 
@@ -68,6 +73,23 @@ impl DeadlineMeter {
     pub(crate) fn key_usage(&self, now: Time) -> [u64; 2] {
         let usage = *self.key_usage.lock().unwrap_or_else(PoisonError::into_inner);
         usage.map(|(percent, until)| if now < until { percent } else { 0 })
+    }
+
+    pub(crate) fn slow_read(&self, now: Time) -> Option<String> {
+        let (name, took, until) = *self.slowest_read.lock().unwrap_or_else(PoisonError::into_inner);
+        let name: &str = name.trim_end_matches("::{{closure}}");
+        (now < until).then(|| format!("the read `{name}` has taken {:.1} s", took.as_secs_f64()))
+    }
+
+    pub(crate) fn note_read(&self, name: &'static str, took: Duration) {
+        if took >= SLOW_READ {
+            let now: Time = (self.clock)();
+            let mut slowest = self.slowest_read.lock().unwrap_or_else(PoisonError::into_inner);
+            let (slowest_name, slowest_time, until) = *slowest;
+            if took >= slowest_time || name == slowest_name || now >= until {
+                *slowest = (name, took, now.after(USAGE_TIME));
+            }
+        }
     }
 
     /// Times each [`FireCall`] in `batch`, which must not panic.

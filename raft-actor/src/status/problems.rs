@@ -65,6 +65,7 @@ problems! {
     DeadlinesAreOverdue "deadlines_are_overdue",
     FireIsSlow "fire_is_slow",
     Overloaded "overloaded",
+    ReadIsSlow "read_is_slow",
     WriteIsRepeated "write_is_repeated",
     InitialStateChanged "initial_state_changed",
     TablesAreUnlisted "tables_are_unlisted",

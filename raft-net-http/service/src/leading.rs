@@ -1,6 +1,9 @@
 //! Tasks that run only on the leader.
 
-use std::time::Duration;
+use std::{
+    any::{Any, type_name_of_val},
+    time::Duration,
+};
 
 use raft_actor::{
     BatchStateMachine, SerdeMachine, Sessions, Term,
@@ -39,8 +42,8 @@ impl<S: 'static, M: BatchStateMachine> Leading<S, M> {
         &self,
         look: impl FnOnce(&S) -> R + Send + 'static,
     ) -> Result<R, Error> {
-        let state = self.state;
-        Ok(self.leading.read(move |sessions| look(state(sessions.machine()))).await?)
+        let (state, name) = (self.state, type_name_of_val(&look));
+        Ok(self.leading.read_beside(name, move |seen| look(state_in(seen, state))).await?)
     }
 
     /// Waits for `duration`, on any runtime.
@@ -51,5 +54,13 @@ impl<S: 'static, M: BatchStateMachine> Leading<S, M> {
     /// Returns the term that this node leads, as a fencing token for external systems.
     pub fn fence(&self) -> Term {
         self.leading.fence()
+    }
+}
+
+/// Returns the state in what a read sees: the node's state machine, or a view of the store.
+pub(crate) fn state_in<S: 'static, M: BatchStateMachine>(seen: &dyn Any, state: fn(&M) -> &S) -> &S {
+    match seen.downcast_ref::<Sessions<M>>() {
+        Some(sessions) => state(sessions.machine()),
+        None => seen.downcast_ref().expect("the state of a store is its view"),
     }
 }

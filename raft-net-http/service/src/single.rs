@@ -2,7 +2,10 @@
 
 pub(crate) mod start;
 
-use std::sync::Arc;
+use std::{
+    any::{Any, type_name_of_val},
+    sync::Arc,
+};
 
 use raft_actor::{
     BatchStateMachine, ClusterTime, Consistency, FeedEvent, FeedReader, Node, Queries, SerdeMachine,
@@ -24,7 +27,7 @@ use crate::{
     event_stream::number_of,
     handle::Handle,
     kind::{Hooks, Kind},
-    leading::Leading,
+    leading::{Leading, state_in},
     server_parts::{Nodes, Routes, ServerParts},
     session::Session,
 };
@@ -95,12 +98,15 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
         Handle { kind: Single { node, state }, server: Arc::new(server) }
     }
 
-    /// Reads the state, including every write that succeeded before the read began (a linearizable read). The
-    /// node applies no commands while `look` runs.
+    /// Reads the state, including every write that succeeded before the read began (a linearizable read).
+    ///
+    /// With the store, `look` runs beside the commands and other reads, on a view that does not change. With
+    /// any other state, the node applies no commands while `look` runs.
     ///
     /// # Errors
     ///
-    /// See [`Node::read`]. You can repeat a read after any error.
+    /// See [`Node::read`]. A read of the store also fails if its view has ended: at `request_timeout_ms`, if
+    /// the disk runs short, or if the node replaces its database. You can repeat a read after any error.
     pub async fn read<R: Send + 'static>(
         &self,
         look: impl FnOnce(&S) -> R + Send + 'static,
@@ -118,8 +124,8 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
         consistency: Consistency,
         look: impl FnOnce(&S) -> R + Send + 'static,
     ) -> Result<R, Error> {
-        let state = self.kind.state;
-        Ok(self.kind.node.read_with(consistency, move |sessions| look(state(sessions.machine()))).await?)
+        let (state, name) = (self.kind.state, type_name_of_val(&look));
+        Ok(self.kind.node.read_beside(consistency, name, move |seen, _| look(state_in(seen, state))).await?)
     }
 
     /// Does the same as [`Service::read`], and also passes the time of the cluster to `look`. See
@@ -132,9 +138,9 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
         &self,
         look: impl FnOnce(&S, ClusterTime) -> R + Send + 'static,
     ) -> Result<R, Error> {
-        let state = self.kind.state;
-        let look = move |sessions: &Sessions<M>, now| look(state(sessions.machine()), now);
-        Ok(self.kind.node.read_with_time(Consistency::Linearizable, look).await?)
+        let (state, name) = (self.kind.state, type_name_of_val(&look));
+        let look = move |seen: &dyn Any, now| look(state_in(seen, state), now);
+        Ok(self.kind.node.read_beside(Consistency::Linearizable, name, look).await?)
     }
 
     /// Calls `look` on the local state, and again after each batch of commands, until it returns `Some`.

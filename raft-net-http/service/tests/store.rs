@@ -9,6 +9,7 @@ mod guide;
 mod key_shapes;
 mod mixed;
 mod queues;
+mod reads;
 mod replicas;
 mod tables;
 mod upgrade;

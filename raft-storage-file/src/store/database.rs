@@ -2,7 +2,6 @@
 
 use std::{
     collections::VecDeque,
-    ops::Bound,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -10,27 +9,27 @@ use std::{
     },
 };
 
-use raft_actor::state_machine::{RecordChange, Records, StateMachineError};
+use raft_actor::{
+    ReadError,
+    state_machine::{RecordChange, Records, StateMachineError},
+};
 use redb::{Durability, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 
 use super::{
     capacities::{CAPACITIES_KEY, Capacities},
+    cursor::{Bounds, PageSource, read_page},
     error::StoreError,
     file::StoreFile,
     health::Health,
+    lease::{Commit, Leases},
     size::{Change, Size},
 };
 use crate::store_format::{
     CAPACITIES, RECORDS, ROWS, Raw, Row, position_record, verified_row, verified_value, with_checksum,
 };
 
-pub(super) type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
-
 /// A commit reads every changed page again, so a transaction must not grow far beyond the cache.
 const EVICTED_PAGES_MAX: u64 = 1024;
-
-/// Limits what a scan reads ahead.
-const PAGE_BYTES: usize = 32 << 10;
 
 /// redb copies and hashes each page that a transaction changes. So batches share a transaction, until a
 /// digest, a flush or a full cache needs its commit.
@@ -48,7 +47,12 @@ pub(super) struct Database {
     capacities: Mutex<Arc<Capacities>>,
     /// The sum of [`Change::copied_bytes`] since the start.
     copied_bytes: AtomicU64,
+    pub(super) leases: Leases,
 }
+
+/// The used and the copied bytes of a database at one time.
+#[derive(Clone, Copy)]
+pub(super) struct Usage(u64, u64);
 
 struct Open {
     pending: Option<Pending>,
@@ -76,6 +80,11 @@ impl Open {
     fn commit(&mut self) -> Result<(), redb::Error> {
         Ok(self.pending.take().map_or(Ok(()), |pending| pending.write.commit())?)
     }
+
+    fn read(&mut self, table: TableDefinition<Raw, Raw>) -> Result<ReadOnlyTable<Raw, Raw>, redb::Error> {
+        self.commit()?;
+        Ok(self.redb.begin_read()?.open_table(table)?)
+    }
 }
 
 impl Database {
@@ -88,6 +97,7 @@ impl Database {
             handles: Some(handles),
             capacities: Mutex::default(),
             copied_bytes: 0.into(),
+            leases: Leases::default(),
         }
     }
 
@@ -100,6 +110,7 @@ impl Database {
             handles: None,
             capacities: Mutex::default(),
             copied_bytes: 0.into(),
+            leases: Leases::default(),
         }
     }
 
@@ -128,8 +139,17 @@ impl Database {
         self.file().map(|file| file.facts.size()).unwrap_or_default()
     }
 
-    pub(super) fn copied_bytes(&self) -> u64 {
-        self.copied_bytes.load(Ordering::Relaxed)
+    pub(super) fn usage(&self) -> Usage {
+        Usage(self.used_bytes(), self.copied_bytes.load(Ordering::Relaxed))
+    }
+
+    /// Estimates by how much the file has grown for a reader, and which part of that is still in the cache.
+    pub(super) fn growth_since(&self, start: Usage, cache_bytes: usize) -> (u64, u64) {
+        let now: Usage = self.usage();
+        let copied: u64 = now.1 - start.1;
+        // Half of the cache can hold pages that are not in the file yet.
+        let unwritten: u64 = copied.min(cache_bytes as u64 / 2);
+        ((now.0.saturating_sub(start.0) + unwritten).min(copied * 2), unwritten)
     }
 
     pub(super) fn capacities(&self) -> Arc<Capacities> {
@@ -178,6 +198,9 @@ impl Database {
         batch: &mut dyn FnMut(&WriteTransaction) -> Result<Vec<RecordChange>, StateMachineError>,
     ) -> Result<(), StateMachineError> {
         let mut slot = self.lock();
+        self.leases.leave_transaction(|| {
+            Ok(Commit { rows: self.access(&mut slot, |open| open.read(ROWS))?, usage: self.usage() })
+        })?;
         let pending = self.access(&mut slot, Open::transaction)?;
         let records = match catch_unwind(AssertUnwindSafe(|| batch(&pending.write))) {
             Ok(Ok(records)) => records,
@@ -215,10 +238,7 @@ impl Database {
         &self,
         table: TableDefinition<Raw, Raw>,
     ) -> Result<ReadOnlyTable<Raw, Raw>, StoreError> {
-        self.access(&mut self.lock(), |open| {
-            open.commit()?;
-            Ok(open.redb.begin_read()?.open_table(table)?)
-        })
+        self.access(&mut self.lock(), |open| open.read(table))
     }
 
     /// Opens the rows of the last commit for reading.
@@ -231,32 +251,6 @@ impl Database {
         self.access(&mut self.lock(), |open| match &open.pending {
             Some(pending) => verified_value(&pending.write.open_table(ROWS)?, key),
             None => verified_value(&open.redb.begin_read()?.open_table(ROWS)?, key),
-        })
-    }
-
-    /// Returns the latest rows between two keys, from either end, without a commit. It returns at least one,
-    /// if there is one, and stops at `rows_max` or after [`PAGE_BYTES`].
-    pub(super) fn page(
-        &self,
-        bounds: Bounds<'_>,
-        is_forward: bool,
-        rows_max: usize,
-    ) -> Result<VecDeque<Row>, StoreError> {
-        let read = |mut range: redb::Range<'_, Raw, Raw>| {
-            let (mut rows, mut bytes) = (VecDeque::with_capacity(rows_max), 0);
-            while rows.len() < rows_max
-                && bytes < PAGE_BYTES
-                && let Some(row) = if is_forward { range.next() } else { range.next_back() }
-            {
-                let (key, value) = verified_row(row)?;
-                bytes += key.len() + value.len();
-                rows.push_back((key, value));
-            }
-            Ok(rows)
-        };
-        self.access(&mut self.lock(), |open| match &open.pending {
-            Some(pending) => read(pending.write.open_table(ROWS)?.range(bounds)?),
-            None => read(open.redb.begin_read()?.open_table(ROWS)?.range(bounds)?),
         })
     }
 
@@ -329,11 +323,27 @@ impl Database {
     /// Flushes and closes the file, even if a backup still reads it. After an error, the next start replays
     /// the log.
     pub(super) fn close(&self) {
+        self.leases.end_all(&ReadError::Stopped);
         let mut slot = self.lock();
         let _ = self.access(&mut slot, Open::commit);
         // redb flushes the commit when it closes.
         let _ = catch_unwind(AssertUnwindSafe(|| drop(slot.take())));
         let _ = self.health.guard::<()>(|| Err(redb::Error::DatabaseClosed));
+    }
+}
+
+impl PageSource for Database {
+    /// Reads the latest rows, without a commit.
+    fn page(
+        &self,
+        bounds: Bounds<'_>,
+        is_forward: bool,
+        rows_max: usize,
+    ) -> Result<VecDeque<Row>, StoreError> {
+        self.access(&mut self.lock(), |open| match &open.pending {
+            Some(pending) => read_page(pending.write.open_table(ROWS)?.range(bounds)?, is_forward, rows_max),
+            None => read_page(open.redb.begin_read()?.open_table(ROWS)?.range(bounds)?, is_forward, rows_max),
+        })
     }
 }
 

@@ -22,6 +22,11 @@ impl StoreError {
         StoreError { message, io_kind: Some(io::ErrorKind::StorageFull) }
     }
 
+    /// The node has taken the rows away from a read, and gives its caller `error`.
+    pub(super) fn ended(error: &raft_actor::ReadError) -> StoreError {
+        StoreError { message: error.to_string(), io_kind: Some(io::ErrorKind::Interrupted) }
+    }
+
     pub(super) fn is_damage(&self) -> bool {
         matches!(self.io_kind, Some(io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof))
     }

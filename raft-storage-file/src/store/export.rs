@@ -12,7 +12,11 @@ use std::{
 use crc_fast::{CrcAlgorithm, checksum};
 
 use super::{
-    capacities::CAPACITIES_KEY, database::Database, directory::Directory, snapshot, transaction::View,
+    capacities::CAPACITIES_KEY,
+    database::{Database, Usage},
+    directory::Directory,
+    snapshot,
+    transaction::View,
 };
 use crate::disk::DiskFile;
 
@@ -27,8 +31,7 @@ const CHUNKS_PER_STEP: usize = 16;
 pub(super) struct Export {
     /// Keeps the file open, even if a snapshot from the leader replaces it.
     database: Arc<Database>,
-    /// The used and the copied bytes of the database at the start.
-    start: (u64, u64),
+    start: Usage,
     rest: Mutex<Rest>,
 }
 
@@ -57,11 +60,7 @@ impl Export {
             read_bytes: 0,
             error: None,
         });
-        Arc::new(Export {
-            database: database.clone(),
-            start: (database.used_bytes(), database.copied_bytes()),
-            rest,
-        })
+        Arc::new(Export { database: database.clone(), start: database.usage(), rest })
     }
 
     pub(super) fn write_to(&self, writer: &mut dyn Write) -> io::Result<()> {
@@ -75,13 +74,10 @@ impl Export {
 
     /// Moves some rows to the spool if that is due, and returns whether more remain.
     pub(super) fn limit_growth(&self, directory: &Directory, only_if_urgent: bool) -> bool {
-        let copied = self.database.copied_bytes() - self.start.1;
-        // Half of the cache can hold pages that are not in the file yet.
-        let unwritten = copied.min(directory.cache_bytes as u64 / 2);
-        let growth = (self.database.used_bytes().saturating_sub(self.start.0) + unwritten).min(copied * 2);
+        let (growth, unwritten) = self.database.growth_since(self.start, directory.cache_bytes);
         let (all, free) = (self.database.size().in_snapshot, directory.free_bytes().unwrap_or(u64::MAX));
         let is_urgent = growth >= free / 2;
-        if copied == 0 || (only_if_urgent && !is_urgent) {
+        if growth == 0 || (only_if_urgent && !is_urgent) {
             return false;
         }
         let mut rest = self.rest();

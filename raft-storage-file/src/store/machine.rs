@@ -3,15 +3,15 @@
 //! While a reader sees an unflushed commit, redb reuses no page, so each commit grows the file. Snapshots and
 //! digests therefore flush after they have opened their view.
 
-use std::{collections::BTreeMap, io, marker::PhantomData, sync::Arc};
+use std::{collections::BTreeMap, io, marker::PhantomData, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use raft_actor::{
-    Batch, BatchStateMachine, ClusterTime, Digest, Encoding, FeedView, Queries, SnapshotView,
+    Batch, BatchStateMachine, ClusterTime, Digest, Encoding, FeedView, Queries, ReadError, SnapshotView,
     StateMachineError,
     internal::{
-        Backend, KeyRecords, MachineInfo, SharedMonitor, build_of, is_first_application, outside_command,
-        position_in,
+        AnswerInView, Backend, KeyRecords, MachineInfo, ReadView, SharedMonitor, build_of,
+        is_first_application, outside_command, position_in,
     },
     state_machine::{RecordChange, Records},
 };
@@ -24,6 +24,7 @@ use super::{
     error::StoreError,
     export::Export,
     key::{after, row_key},
+    lease,
     monitor::Monitor,
     opening::Place,
     queue_readers::QueueReaders,
@@ -235,6 +236,10 @@ impl<S: Store> StoreMachine<S> {
             (true, _) => self.needed_bytes,
         };
         let database = Arc::new(database?);
+        // A read would keep the old file on disk, including erased rows.
+        let reason =
+            "the node has ended the read, because it has replaced its database; try again".to_owned();
+        self.latest.database.leases.end_all(&ReadError::Unreachable { reason });
         self.monitor.follow(database.clone(), Scrub::new(Schema(S::TABLES), self.directory.build));
         // An error would promise that the old file is still there. Instead, the next access fails.
         self.latest = Latest::load::<S>(&database).unwrap_or_else(|error| {
@@ -263,6 +268,7 @@ impl<S: Store> StoreMachine<S> {
         }
         // Writes can fill the disk between two steps of the background work.
         self.monitor.limit_growth(true);
+        database.leases.limit_growth(&self.directory);
         self.unflushed_batches += 1;
         if self.unflushed_batches > UNFLUSHED_BATCHES_MAX {
             self.unflushed_batches = 0;
@@ -436,6 +442,10 @@ impl<S: Store> Backend for StoreMachine<S> {
         Some(self.monitor.clone())
     }
 
+    fn view(&self, wait_max: Option<Duration>) -> Option<Arc<dyn ReadView>> {
+        Some(lease::lend(&self.latest.database, Schema(S::TABLES), wait_max))
+    }
+
     fn roll_back(&mut self) -> Result<(), StateMachineError> {
         // The failed batch has aborted the pending transaction.
         self.latest = Latest::load::<S>(&self.latest.database)?;
@@ -464,13 +474,19 @@ impl<S: StoreQueries> Queries for StoreMachine<S> {
     type Query = S::Query;
     type Answer = S::Answer;
 
+    const ANSWER_IN_VIEW: Option<AnswerInView<S::Query, S::Answer>> =
+        Some(|view, now, query| answer::<S>(view.downcast_ref().expect("a store's view"), now, query));
+
     fn answer(&self, query: S::Query) -> S::Answer {
         self.answer_at(ClusterTime(0), query)
     }
 
     fn answer_at(&self, now: ClusterTime, query: S::Query) -> S::Answer {
-        let view = self.new_view();
-        // A query can fail only by a panic, which the node turns into an error for the client.
-        view.confirm(S::answer(&view, now, query)).unwrap_or_else(StoreError::raise)
+        answer::<S>(&self.new_view(), now, query)
     }
+}
+
+fn answer<S: StoreQueries>(view: &View<'static>, now: ClusterTime, query: S::Query) -> S::Answer {
+    // A query can fail only by a panic, which the node turns into an error for the client.
+    view.confirm(S::answer(view, now, query)).unwrap_or_else(StoreError::raise)
 }

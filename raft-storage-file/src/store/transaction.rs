@@ -21,6 +21,7 @@ use super::{
     error::StoreError,
     health::Health,
     key::{Key, Prefix, after, row_key},
+    lease::Lease,
     size::{Change, Size},
     table::{Schema, Table, decode_row},
 };
@@ -39,6 +40,7 @@ pub struct View<'a> {
 enum Source<'a> {
     Read(ReadOnlyTable<Raw, Raw>),
     Current(Arc<Database>),
+    Leased(Arc<Lease>),
     Write(redb::Table<'a, Raw, Raw>),
 }
 
@@ -120,6 +122,10 @@ impl<'a> View<'a> {
         View::new(Source::Current(database.clone()), database, schema)
     }
 
+    pub(super) fn leased(lease: Arc<Lease>, database: &Database, schema: Schema) -> View<'a> {
+        View::new(Source::Leased(lease), database, schema)
+    }
+
     /// Replaces a result of the application with any error that the application has ignored.
     pub(super) fn confirm<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
         self.error.get().map_or(result, |error| Err(error.clone()))
@@ -130,7 +136,8 @@ impl<'a> View<'a> {
         let cursor = self.noted(match &self.source {
             Source::Read(rows) => self.health.guard(|| Ok(Cursor::Open(rows.range(bounds(start, end))?))),
             Source::Write(rows) => self.health.guard(|| Ok(Cursor::Open(rows.range(bounds(start, end))?))),
-            Source::Current(database) => Ok(Cursor::paged(database, start, end)),
+            Source::Current(database) => Ok(Cursor::paged(&**database, start, end)),
+            Source::Leased(lease) => Ok(Cursor::paged(&**lease, start, end)),
         })?;
         Ok(Scan { cursor: Some(cursor), health: &self.health, error: &self.error })
     }
@@ -140,6 +147,7 @@ impl<'a> View<'a> {
             Source::Read(rows) => self.health.guard(|| verified_value(rows, key)),
             Source::Write(rows) => self.health.guard(|| verified_value(rows, key)),
             Source::Current(database) => database.get(key),
+            Source::Leased(lease) => lease.get(key),
         })
     }
 

@@ -1,6 +1,6 @@
 //! The reads of clients that wait for the state machine. Those of the framework bypass this queue.
 
-use std::time::Duration;
+use std::{collections::VecDeque, time::Duration};
 
 use super::SLICE;
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
 };
 
 pub(super) struct ReadQueue {
-    /// A read stays here until it is answered. Whoever runs it has a clone.
+    /// A read stays here until its slice has ended. Whoever runs it has a clone.
     queue: Queue<Read>,
     /// After slow reads, waiting entries come first for as long, but at most for `yield_max`.
     yields_until: Time,
@@ -43,11 +43,11 @@ impl ReadQueue {
         if self.queue.is_empty() {
             self.interrupted_at = None;
         }
-        reads.extract_if(.., |read| read.is_refusable).for_each(|read| self.queue.push(read, now));
+        reads.extract_if(.., |read| read.reader.is_refusable).for_each(|read| self.queue.push(read, now));
     }
 
     /// Refuses the excess, and adds the reads that may run now to `next`.
-    pub(super) fn admit(&mut self, next: &mut Vec<Read>, has_entries: bool, now: Time) {
+    pub(super) fn admit(&mut self, next: &mut VecDeque<Read>, has_entries: bool, now: Time) {
         let excess: Vec<Read> = std::iter::from_fn(|| self.queue.pop_excess(0, now)).collect();
         self.refuse(excess, now);
         if !has_entries || now >= self.yields_until {
@@ -60,8 +60,8 @@ impl ReadQueue {
     pub(super) fn admit_early(&self, reads: &mut Vec<Read>, ahead: &mut usize, now: Time) {
         let ahead_max: usize = self.queue.ahead_max(now);
         let is_excess = |read: &mut Read| {
-            let is_excess: bool = read.is_refusable && *ahead > ahead_max;
-            *ahead += usize::from(read.is_refusable && !is_excess);
+            let is_excess: bool = read.reader.is_refusable && *ahead > ahead_max;
+            *ahead += usize::from(read.reader.is_refusable && !is_excess);
             is_excess
         };
         self.refuse(reads.extract_if(.., is_excess).collect(), now);
@@ -82,7 +82,7 @@ impl ReadQueue {
         // The reads in a queue also wait for the entries between them.
         let time: Duration = self.interrupted_at.map_or(work.time, |at| now.since(at));
         self.queue.record(Work { time, ..work }, now);
-        while self.queue.pop_if(Read::is_answered).is_some() {}
+        while self.queue.pop_if(Read::has_begun).is_some() {}
         self.interrupted_at = (!self.queue.is_empty()).then_some(now);
         if work.time >= SLICE {
             self.yields_until = now.after(work.time.min(self.yield_max));

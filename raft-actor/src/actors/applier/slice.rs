@@ -1,11 +1,19 @@
 //! One time slice of the state machine: first reads, then entries. Between two slices, the applier answers
 //! the clients and takes new messages, so nobody waits for a whole backlog.
 
-use std::{cell::Cell, time::Duration};
+use std::{cell::Cell, sync::Arc, time::Duration};
 
-use super::{Machine, SLICE, TURN_MAX, Turns, database::read_error, turn::CLOCK_EVERY};
+use super::{
+    Machine, SLICE, TURN_MAX, Turns,
+    database::read_error,
+    long_reads::{Shelf, Worked},
+    turn::CLOCK_EVERY,
+};
 use crate::{
-    actors::{messages::Read, overload::Work},
+    actors::{
+        messages::{Read, Reader},
+        overload::Work,
+    },
     runtime::{Runtime, actor::Context},
     state_machine::StateMachineError,
     types::Time,
@@ -29,16 +37,25 @@ impl Spent {
 }
 
 impl Machine {
-    fn read(&mut self, read: Read) {
-        read.run(self.state_machine.state(), self.read_time, &|| read_error(self.database.as_ref()));
-        self.progress.set();
+    /// Returns the next read of this slice. Those of clients get a limited time.
+    fn next_read(&mut self) -> Option<Read> {
+        if self.spent.reads.time >= SLICE {
+            self.client_reads.clear();
+        }
+        self.reads.pop_front().or_else(|| self.client_reads.pop_front())
     }
 
-    /// Runs a read of a client, and returns whether the slice has time for another one.
-    fn read_for_client(&mut self, read: Read, runtime: &dyn Runtime, began: Time) -> bool {
-        self.read(read);
-        self.spent.reads = Work { count: self.spent.reads.count + 1, time: runtime.now().since(began) };
-        self.spent.reads.time < SLICE
+    fn read(&mut self, read: Read) {
+        read.run(self.state_machine.state(), self.read_time, &|| read_error(self.database.as_ref()));
+    }
+
+    pub(super) fn count_read(&mut self, reader: Reader, took: Duration) {
+        self.progress.set();
+        self.deadline_meter.note_read(reader.name, took);
+        if reader.is_refusable {
+            let Work { count, time } = self.spent.reads;
+            self.spent.reads = Work { count: count + 1, time: time + took };
+        }
     }
 
     /// Applies entries until the slice ends, or until `limit`. They have begun at `began`.
@@ -59,15 +76,30 @@ impl Machine {
     }
 
     /// Works for one slice.
-    pub(super) fn run(&mut self, runtime: &dyn Runtime) -> Result<(), StateMachineError> {
-        std::mem::take(&mut self.reads).into_iter().for_each(|read| self.read(read));
-        let mut began: Time = runtime.now();
-        for read in std::mem::take(&mut self.client_reads) {
-            if !self.read_for_client(read, runtime, began) {
-                break;
+    pub(super) fn run(mut self: Box<Self>, runtime: &dyn Runtime, shelf: Option<Arc<Shelf>>) -> Worked {
+        let mut now: Time = runtime.now();
+        while let Some(read) = self.next_read() {
+            let (reader, began): (Reader, Time) = (read.reader, now);
+            match shelf.as_ref().and_then(|shelf| Some((shelf, self.view_for(&read)?))) {
+                Some((shelf, view)) => (self, now) = shelf.read(self, (read, view), runtime, began)?,
+                None => {
+                    self.read(read);
+                    now = runtime.now();
+                }
             }
+            self.count_read(reader, now.since(began));
         }
-        began = began.after(self.spent.reads.time);
+        drop(shelf);
+        let result = self.run_entries(runtime, now);
+        Some((self, result))
+    }
+
+    /// Works for the rest of a slice whose reads have ended at `began`.
+    pub(super) fn run_entries(
+        &mut self,
+        runtime: &dyn Runtime,
+        began: Time,
+    ) -> Result<(), StateMachineError> {
         let has_changed: bool = self.has_entries();
         if has_changed {
             self.apply_until(Time(u64::MAX), &mut 0, runtime, began)?;
@@ -83,18 +115,14 @@ impl Machine {
         context: &Context<M>,
     ) -> Result<(), StateMachineError> {
         let runtime: &dyn Runtime = &**context.runtime();
-        for read in std::mem::take(&mut self.reads) {
-            turns.let_others_run(context).await;
-            self.read(read);
-        }
         let mut began: Time = runtime.now();
-        for read in std::mem::take(&mut self.client_reads) {
+        while let Some(read) = self.next_read() {
             turns.let_others_run(context).await;
-            if !self.read_for_client(read, runtime, began) {
-                break;
-            }
+            let (reader, before): (Reader, Time) = (read.reader, began);
+            self.read(read);
+            began = runtime.now();
+            self.count_read(reader, began.since(before));
         }
-        began = began.after(self.spent.reads.time);
         let has_changed: bool = self.has_entries();
         while self.has_entries() && self.spent.entries < SLICE {
             if turns.since_clock >= CLOCK_EVERY || !self.spent.entries.is_zero() {

@@ -87,7 +87,7 @@ pub(crate) type Veto<'a> = &'a dyn Fn() -> Option<ReadError>;
 
 trait Answer: Send + Sync {
     fn answer(&self, state: Result<(&dyn Any, ClusterTime), ReadError>, veto: Veto<'_>);
-    fn is_answered(&self) -> bool;
+    fn has_begun(&self) -> bool;
 }
 
 impl<R: Send, F: FnOnce(&dyn Any, ClusterTime) -> R + Send> Answer for Call<F, R> {
@@ -98,23 +98,36 @@ impl<R: Send, F: FnOnce(&dyn Any, ClusterTime) -> R + Send> Answer for Call<F, R
             (Ok(_), None) => return,
             (Err(error), _) => Err(error),
         };
+        let veto: Option<ReadError> = veto();
         if let Some((reply, permit)) = take(&self.caller) {
+            let result = veto.map_or(result, Err);
             if matches!(result, Err(ReadError::Overloaded)) {
                 permit.count_refusal();
             }
             drop(permit);
             // The caller may have stopped waiting. That is not an error.
-            let _ = reply.send(veto().map_or(result, Err));
+            let _ = reply.send(result);
         }
     }
 
-    fn is_answered(&self) -> bool {
-        self.caller.lock().unwrap_or_else(PoisonError::into_inner).is_none()
+    fn has_begun(&self) -> bool {
+        self.look.lock().unwrap_or_else(PoisonError::into_inner).is_none()
     }
 }
 
 fn take<T>(slot: &Mutex<Option<T>>) -> Option<T> {
     slot.lock().unwrap_or_else(PoisonError::into_inner).take()
+}
+
+/// Who reads, and how.
+#[derive(Clone, Copy)]
+pub(crate) struct Reader {
+    /// The type of the function or the query, for the notice about slow reads.
+    pub(crate) name: &'static str,
+    /// Whether the applier may refuse the read for overload.
+    pub(crate) is_refusable: bool,
+    /// Whether the function also accepts the state of a [`ReadView`](crate::state_machine::ReadView).
+    pub(crate) takes_view: bool,
 }
 
 /// Clones refer to the same read, and the first answer counts.
@@ -123,29 +136,29 @@ pub(crate) struct Read {
     pub(crate) consistency: Consistency,
     /// `Reads::request` sets this.
     pub(crate) deadline: Time,
-    /// Whether the applier may refuse the read for overload.
-    pub(crate) is_refusable: bool,
+    pub(crate) reader: Reader,
     call: Arc<dyn Answer>,
 }
 
 impl Read {
     pub(crate) fn new<R: Send + 'static>(
         consistency: Consistency,
-        is_refusable: bool,
+        reader: Reader,
         look: impl FnOnce(&dyn Any, ClusterTime) -> R + Send + 'static,
         reply: oneshot::Sender<ReadResult<R>>,
         permit: Permit,
     ) -> Read {
         let call = Call { look: Mutex::new(Some(look)), caller: Mutex::new(Some((reply, permit))) };
-        Read { consistency, deadline: Time(0), is_refusable, call: Arc::new(call) }
+        Read { consistency, deadline: Time(0), reader, call: Arc::new(call) }
     }
 
     pub(crate) fn with_deadline(self, deadline: Time) -> Read {
         Read { deadline, ..self }
     }
 
-    pub(crate) fn is_answered(&self) -> bool {
-        self.call.is_answered()
+    /// Returns whether the function was called or dropped.
+    pub(crate) fn has_begun(&self) -> bool {
+        self.call.has_begun()
     }
 
     /// Releases the permit, then answers the read.

@@ -158,7 +158,7 @@ impl Process {
                            only behind `at.version`.";
             evidence.notices.insert(ProblemKind::FireIsSlow.name().to_owned(), message.to_owned());
         }
-        evidence.notices.extend(overload(&evidence));
+        evidence.notices.extend([overload(&evidence), slow_read(&evidence)].into_iter().flatten());
         evidence
             .notices
             .extend(missing_methods(&evidence).filter(|_| self.omits_missing_methods.get().is_none()));
@@ -221,6 +221,15 @@ fn overload(evidence: &Evidence) -> Option<(String, String)> {
          Reduce the load, or make these requests cheaper. If they are cheap, check the disks and the network."
     );
     Some((ProblemKind::Overloaded.name().to_owned(), message))
+}
+
+fn slow_read(evidence: &Evidence) -> Option<(String, String)> {
+    let read: &String = evidence.groups.values().find_map(|it| it.slow_read.as_ref())?;
+    let message = format!(
+        "Within the last minute, {read}. Let it read less, for example one page of rows. Commands wait for a \
+         slow read, unless the state is in the store."
+    );
+    Some((ProblemKind::ReadIsSlow.name().to_owned(), message))
 }
 
 /// Returns the notice that names the features which the program's own parts lack.

@@ -47,5 +47,8 @@ fn overload_beside_faults_loses_nothing_with_shards_in_the_store_and_in_memory()
     for seed in [1, 4, 5, 7] {
         coverage.add(&run(FIRST_SEED_WITH_OVERLOAD + seed).unwrap_or_else(|it| panic!("{it}")).0.coverage);
     }
-    assert_eq!(coverage.below(&[("writes refused for overload", 100)]), Vec::<String>::new());
+    assert_eq!(
+        coverage.below(&[("writes refused for overload", 100), ("long reads of a store", 10)]),
+        Vec::<String>::new()
+    );
 }

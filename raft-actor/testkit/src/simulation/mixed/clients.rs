@@ -1,6 +1,6 @@
 //! The clients, and the checks of their responses.
 
-use std::{cell::RefCell, slice};
+use std::{cell::RefCell, slice, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -82,8 +82,18 @@ impl Cluster<'_> {
     }
 
     pub(super) async fn read(&self, server: &Server, key: u8, level: Consistency) -> bool {
+        self.read_for(Duration::ZERO, server, key, level).await
+    }
+
+    pub(super) async fn read_for(
+        &self,
+        time: Duration,
+        server: &Server,
+        key: u8,
+        level: Consistency,
+    ) -> bool {
         let began = self.runtime.now().0;
-        let revision = server.read(level, Query { key, deviation: None }).await;
+        let revision = server.read_for(time, level, Query { key, deviation: None }).await;
         let response = revision.map(|revision| (began, self.runtime.now().0, revision, false));
         self.history.borrow_mut()[key as usize].responses.extend(response);
         self.monitor.note(if revision.is_some() { coverage::READS } else { coverage::READS_FAILED });

@@ -18,7 +18,7 @@ use super::{
     ingredients::{Ingredient, Recipe},
     journal::Journal,
     panics,
-    store::{CountingStore, StoredNode, WithKeys},
+    store::{Answers, CountingStore, StoredNode, WithKeys},
 };
 use crate::{
     database::DurableMachine,
@@ -89,7 +89,8 @@ pub(super) fn start_store<M: CountingStore>(
         let (store, repairs) = M::open(&startup).await?;
         repairs.iter().for_each(|action| start.note_repair(action));
         if start.recipe.has_keys() {
-            return start.with_keys(startup.node, store, |store, query| store.answer(query.key)).await;
+            let answers: Answers<Sessions<M>> = (|store, query| store.answer(query.key), M::ANSWER_IN_VIEW);
+            return start.with_keys(startup.node, store, answers).await;
         }
         let node = start.plain(Node::builder(startup.node, store))?.start().await?;
         Ok((node.inbox(), (&node).into(), Application::Stored(Arc::new(node))))
@@ -101,13 +102,13 @@ impl Start {
         &self,
         id: NodeId,
         state: M,
-        answer: fn(&M, Query) -> i64,
+        answers: Answers<Sessions<M>>,
     ) -> Result<Started, StartError> {
         let node = self.plain(Node::builder(id, Sessions::new(state)))?.start().await?;
         for (outbox, concurrency, send) in self.receivers() {
             node.deliver_outbox_concurrently(outbox, concurrency, send);
         }
-        Ok((node.inbox(), (&node).into(), Application::Stored(Arc::new(WithKeys(node, answer)))))
+        Ok((node.inbox(), (&node).into(), Application::Stored(Arc::new(WithKeys(node, answers)))))
     }
 
     fn note_repair(&self, action: &str) {
@@ -147,14 +148,14 @@ impl Start {
             if self.recipe.has_keys() && runtime.random().is_multiple_of(2) {
                 // Another type is another build, which waits for the receipts of the first one.
                 let state = DurableMachine::new(Release::Current(state), database);
-                let answer = |it: &DurableMachine<Release<Plain, Plain>>, query| {
-                    let (Release::Previous(state) | Release::Current(state)) = it.machine();
+                let answer = |it: &Sessions<DurableMachine<Release<Plain, Plain>>>, query| {
+                    let (Release::Previous(state) | Release::Current(state)) = it.machine().machine();
                     state.answer(query)
                 };
-                self.with_keys(id, state, answer).await?
+                self.with_keys(id, state, (answer, None)).await?
             } else if self.recipe.has_keys() {
                 let state = DurableMachine::new(state, database);
-                self.with_keys(id, state, |it, query| it.machine().answer(query)).await?
+                self.with_keys(id, state, (|it, query| it.machine().machine().answer(query), None)).await?
             } else {
                 let state = DurableMachine::new(state, database);
                 let node = self.plain(Node::builder(id, state))?.start().await?;
@@ -411,13 +412,18 @@ impl Server {
     }
 
     pub(super) async fn read(&self, level: Consistency, query: Query) -> Option<i64> {
+        self.read_for(Duration::ZERO, level, query).await
+    }
+
+    /// In a store or beside keys, the read takes `time`.
+    pub(super) async fn read_for(&self, time: Duration, level: Consistency, query: Query) -> Option<i64> {
         let shard = shard_of(&[query.key], SHARDS);
         let read = |application| async move {
             match application {
                 Application::Plain(node) => {
                     node.read_with(level, move |it| it.machine().answer(query)).await.ok()
                 }
-                Application::Stored(node) => node.count(level, query).await,
+                Application::Stored(node) => node.count(level, query, time).await,
                 Application::Witness => None,
                 Application::Sharded(_, node) => node.query_in(shard, level, query).await.ok(),
             }

@@ -1,13 +1,15 @@
 //! A node of any type. That of a store comes from a crate that this one can't import.
 
+use std::time::Duration;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 
 use super::counters::Query;
-use crate::stored::SimulatedStore;
+use crate::{simulator::take_time, stored::SimulatedStore};
 use raft_actor::{
     BatchStateMachine, Consistency, Node, Queries, Sessions, WriteError,
-    internal::{KeyRefusal, KeyedRequest},
+    internal::{AnswerInView, KeyRefusal, KeyedRequest},
     sessions::{SessionCommand, SessionOutput},
 };
 
@@ -27,7 +29,8 @@ impl<M> CountingStore for M where
 #[async_trait]
 pub(super) trait StoredNode: Send + Sync {
     async fn increment(&self, command: (u8, Bytes)) -> Result<i64, WriteError>;
-    async fn count(&self, level: Consistency, query: Query) -> Option<i64>;
+    /// The read takes `time`.
+    async fn count(&self, level: Consistency, query: Query, time: Duration) -> Option<i64>;
     async fn increment_once(
         &self,
         _: KeyedRequest,
@@ -43,15 +46,34 @@ impl<M: CountingStore> StoredNode for Node<M> {
         self.write(command).await
     }
 
-    async fn count(&self, level: Consistency, query: Query) -> Option<i64> {
-        self.read_with(level, move |store| store.answer(query.key)).await.ok()
+    async fn count(&self, level: Consistency, query: Query, time: Duration) -> Option<i64> {
+        count(self, (|store, query| store.answer(query.key), M::ANSWER_IN_VIEW), level, query, time).await
     }
 }
 
-/// A node with sessions, and the function that reads its state.
+/// The functions that read a state machine, and its view if it has one.
+pub(super) type Answers<M> = (fn(&M, Query) -> i64, Option<AnswerInView<u8, i64>>);
+
+async fn count<M: BatchStateMachine>(
+    node: &Node<M>,
+    (answer, in_view): Answers<M>,
+    level: Consistency,
+    query: Query,
+    time: Duration,
+) -> Option<i64> {
+    let read = node.read_beside(level, "count", move |seen, now| {
+        take_time(time);
+        match seen.downcast_ref::<M>() {
+            Some(state) => answer(state, query),
+            None => in_view.expect("only a store has views")(seen, now, query.key),
+        }
+    });
+    read.await.ok()
+}
+
 pub(super) struct WithKeys<M: BatchStateMachine>(
     pub(super) Node<Sessions<M>>,
-    pub(super) fn(&M, Query) -> i64,
+    pub(super) Answers<Sessions<M>>,
 );
 
 #[async_trait]
@@ -63,9 +85,8 @@ impl<M: BatchStateMachine<Command = (u8, Bytes), Output = i64>> StoredNode for W
         }
     }
 
-    async fn count(&self, level: Consistency, query: Query) -> Option<i64> {
-        let answer = self.1;
-        self.0.read_with(level, move |state| answer(state.machine(), query)).await.ok()
+    async fn count(&self, level: Consistency, query: Query, time: Duration) -> Option<i64> {
+        count(&self.0, self.1, level, query, time).await
     }
 
     async fn increment_once(
