@@ -225,7 +225,7 @@ mod as_root {
         /// Returns when the port is free.
         async fn stop_last(&mut self) {
             self.running.pop().unwrap().node().shutdown().await;
-            self.servers.pop().unwrap().await.unwrap();
+            _ = self.servers.pop().unwrap().await.unwrap();
         }
 
         async fn stop(self) {

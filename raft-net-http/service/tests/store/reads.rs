@@ -4,7 +4,7 @@ use std::sync::{Mutex, mpsc};
 
 use raft_service::{
     ClusterTime, Consistency, ErrorKind, Position,
-    raft_actor::client::Connection,
+    raft_actor::{client::Connection, node::AnyNode},
     store::{self, AnyTable, Store, StoreQueries, StoreResult, StoreService, Table, Transaction, View},
 };
 use tokio::sync::oneshot;
