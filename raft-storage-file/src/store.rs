@@ -4,14 +4,17 @@
 //! state in a database* has a complete program.
 
 mod capacities;
+mod catalog;
 mod cursor;
 mod database;
 mod directory;
 pub(crate) mod dump;
+mod entries;
 mod error;
 mod export;
 mod file;
 mod health;
+mod index;
 mod key;
 mod key_shapes;
 mod lease;
@@ -20,16 +23,20 @@ mod lease_tests;
 mod machine;
 mod monitor;
 pub(crate) mod opening;
+mod page;
 mod queue;
 mod queue_copies;
 mod queue_readers;
+mod scan;
 mod scrub;
+mod sequence;
 #[cfg(feature = "testkit")]
 mod simulated;
 mod size;
 mod snapshot;
 #[cfg(feature = "testkit")]
 mod standalone;
+mod steps;
 mod table;
 mod transaction;
 mod turns;
@@ -40,16 +47,20 @@ use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::{
     error::StoreError,
+    index::{Duplicate, Index, NotReady},
     key::{CustomKey, Key, Prefix},
     machine::StoreMachine,
+    page::{Cursor, MalformedCursor, Page},
     queue::{FeedTable, OutboxTable},
+    scan::Scan,
+    sequence::Sequence,
     table::{AnyTable, Table},
     transaction::{Rows, Transaction, View},
 };
 #[cfg(feature = "testkit")]
 pub use self::{simulated::simulation, standalone::Standalone};
 #[doc(inline)]
-pub use crate::__store_newtype_key as newtype_key;
+pub use crate::{__store_newtype_key as newtype_key, __store_tables as tables};
 
 /// The result of an access to the tables.
 pub type StoreResult<T> = Result<T, StoreError>;
@@ -65,8 +76,8 @@ pub trait Store: 'static {
     /// The result of a command, including any mistake of the client.
     type Output: Serialize + DeserializeOwned + Send + 'static;
 
-    /// All tables, with at most one [`FeedTable`], and one outbox from [`OutboxTable::new`]. An access to
-    /// another one fails.
+    /// All tables, indexes and sequences, as [`tables!`] lists them. An access to another one fails. There is
+    /// at most one [`FeedTable`], and one outbox from [`OutboxTable::new`].
     const TABLES: &[&dyn AnyTable];
 
     /// See [`StateMachine::version`](raft_actor::StateMachine::version). Default: 1.
@@ -116,6 +127,7 @@ pub trait Store: 'static {
     }
 
     /// See [`StateMachine::raise_counters`](raft_actor::StateMachine::raise_counters). It must be idempotent.
+    /// A [`Sequence`] does not need it.
     fn raise_counters(tables: &mut Transaction<'_>, floor: u64) -> StoreResult<()> {
         let _ = (tables, floor);
         Ok(())

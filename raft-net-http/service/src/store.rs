@@ -13,8 +13,9 @@ use raft_actor::StateMachineError;
 use raft_actor_client::ApiError;
 #[doc(inline)]
 pub use raft_storage_file::store::{
-    AnyTable, CustomKey, FeedTable, Key, OutboxTable, Prefix, Rows, Store, StoreError, StoreMachine,
-    StoreQueries, StoreResult, Table, Transaction, View, newtype_key,
+    AnyTable, Cursor, CustomKey, Duplicate, FeedTable, Index, Key, MalformedCursor, NotReady, OutboxTable,
+    Page, Prefix, Rows, Scan, Sequence, Store, StoreError, StoreMachine, StoreQueries, StoreResult, Table,
+    Transaction, View, newtype_key, tables,
 };
 #[cfg(feature = "simulator")]
 #[doc(inline)]
@@ -65,5 +66,17 @@ impl From<StoreError> for Error {
         let message = "this node cannot read its database; use another node, and see the log of this one";
         // The handler may have written before it read.
         ApiError { done: Done::Maybe, ..ApiError::new(ErrorKind::Unavailable, message) }.into()
+    }
+}
+
+impl From<NotReady> for Error {
+    fn from(error: NotReady) -> Error {
+        Error::new(ErrorKind::Unavailable, error.to_string())
+    }
+}
+
+impl From<MalformedCursor> for Error {
+    fn from(error: MalformedCursor) -> Error {
+        Error::new(ErrorKind::Invalid, error.to_string())
     }
 }

@@ -27,6 +27,7 @@ use self::scratch::ScratchDisk;
 use super::{
     Store, StoreMachine,
     capacities::{CAPACITIES_KEY, Capacities},
+    catalog::CATALOG,
     database::Database,
     export::Export,
     key::{Encode, Shape, row_key},
@@ -34,7 +35,7 @@ use super::{
     queue::Head,
     queue_readers::QueueReaders,
     snapshot::Reader,
-    table::{Kind, Schema},
+    table::Schema,
     transaction::{Transaction, View},
     unlisted,
 };
@@ -84,6 +85,8 @@ impl TableTypes {
 #[derive(Clone, Copy)]
 pub struct Dump {
     schema: Schema,
+    /// That of the build.
+    version: u32,
     replayer: fn(&Place) -> Result<Replayer>,
 }
 
@@ -100,14 +103,14 @@ impl Dump {
                 _ => replayer(machine),
             }
         };
-        Dump { schema: Schema(S::TABLES), replayer }
+        Dump { schema: Schema(S::TABLES), version: S::VERSION, replayer }
     }
 
-    /// Returns `None` unless `Store::TABLES` has the table.
+    /// Returns `None` unless `Store::TABLES` has the table. An import computes the indexes itself.
     pub fn table(self, name: &str) -> Option<TableTypes> {
-        let table = self.schema.named(name)?;
+        let table = self.schema.named(name).filter(|it| it.as_index().is_none() && name != CATALOG.name)?;
         let ((name, kind), (key, recode)) = (table.identity(), table.types());
-        Some(TableTypes { name, is_queue: kind != Kind::Map, recode, key })
+        Some(TableTypes { name, is_queue: kind.is_queue(), recode, key })
     }
 
     /// Checks that this build can decode all rows of a snapshot.
@@ -130,6 +133,7 @@ impl Dump {
                         visit(Item::Capacities(&capacities.encode()?))?;
                     }
                 }
+                None if self.schema.named(&name).is_some() => {}
                 None => visit(Item::Unlisted(&name))?,
                 Some(table) if table.is_queue && rest.is_empty() => {
                     let Head { dropped, delivered, .. } = Encoding::decode_row_value(&value)?;
@@ -162,7 +166,7 @@ impl Dump {
 
     /// Returns the tables of a snapshot, and its waiting events.
     pub fn load(self, snapshot: &mut dyn Read) -> Result<(View<'static>, BTreeSet<EventKey>)> {
-        self.schema.check()?;
+        self.schema.check(self.version)?;
         let (mut rows, directory) =
             (Reader::new(snapshot, self.schema)?, scratch(&env::temp_dir()).directory(CACHE_BYTES, 0));
         let database = Arc::new(directory.replace(&Records::new(), (0, true), &mut || rows.next_row())?);
@@ -195,6 +199,7 @@ impl Dump {
             &database,
             Box::new(|tables| {
                 tables.enter_version(version);
+                tables.start_in(version)?;
                 fill(tables)
             }),
         )?;
@@ -202,7 +207,7 @@ impl Dump {
     }
 
     fn create(self, folder: &Path) -> Result<Arc<Database>> {
-        self.schema.check()?;
+        self.schema.check(self.version)?;
         scratch(folder).directory(CACHE_BYTES, 0).create()
     }
 
@@ -230,7 +235,7 @@ impl Dump {
 
 fn scratch(folder: &Path) -> Place {
     let (disk, data): (_, PathBuf) = (Arc::new(ScratchDisk::new(folder)), folder.join("(temporary)"));
-    Place { disk, is_exposed: false, data, node: NodeId(1), self_repair: false }
+    Place { disk, is_exposed: false, data, node: NodeId(1), self_repair: false, sees_all_entries: true }
 }
 
 fn copy(from: &Path, disk: &dyn Disk, to: &Path) -> io::Result<()> {

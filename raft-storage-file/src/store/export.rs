@@ -120,7 +120,7 @@ impl Rest {
     fn read_rows(&mut self) -> io::Result<Option<Vec<u8>>> {
         let Some(rows) = &self.rows else { return Ok(None) };
         let mut chunk = Vec::with_capacity(CHUNK_BYTES);
-        for row in rows.scan(&self.next_key, None).map_err(io::Error::other)? {
+        for row in rows.raw_scan(&self.next_key, None).map_err(io::Error::other)? {
             let (key, value) = row.map_err(io::Error::other)?;
             if chunk.len() >= CHUNK_BYTES {
                 (self.next_key, self.read_bytes) = (key, self.read_bytes + chunk.len() as u64);

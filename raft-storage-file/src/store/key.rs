@@ -5,7 +5,7 @@ use raft_actor::ClusterTime;
 pub(super) use self::sealed::{Encode, Shape};
 
 /// The key of a [`Table`](super::Table): an integer of a fixed size, `String`, `Vec<u8>`, `[u8; N]`,
-/// [`ClusterTime`], `()`, a pair or triple of keys, or a [`CustomKey`]. Rows have the order of [`Ord`].
+/// [`ClusterTime`], `()`, a tuple of two to six keys, or a [`CustomKey`]. Rows have the order of [`Ord`].
 pub trait Key: Encode {}
 
 impl<K: Encode + ?Sized> Key for K {}
@@ -55,14 +55,23 @@ macro_rules! __store_newtype_key {
 /// The beginning of a key of the type `K`, for [`View::starting_with`](super::View::starting_with).
 pub trait Prefix<K>: Key {}
 
-impl<A: Key, B> Prefix<(A, B)> for A {}
-impl<A: Key, B, C> Prefix<(A, B, C)> for A {}
+macro_rules! prefixes {
+    ($($rest:ident),+) => {
+        impl<A: Key, $($rest),+> Prefix<(A, $($rest),+)> for A {}
+        impl<$($rest),+> Prefix<(String, $($rest),+)> for str {}
+    };
+}
+
+prefixes!(B);
+prefixes!(B, C);
+prefixes!(B, C, D);
+prefixes!(B, C, D, E);
+prefixes!(B, C, D, E, F);
 impl<A: Key, B: Key, C> Prefix<(A, B, C)> for (A, B) {}
-impl<B> Prefix<(String, B)> for str {}
-impl<B, C> Prefix<(String, B, C)> for str {}
 
 mod sealed {
     /// The structure of a stored key.
+    #[derive(PartialEq)]
     pub enum Shape {
         Integer { bytes: usize, is_signed: bool },
         Text,
@@ -75,6 +84,10 @@ mod sealed {
         note = "for a type of your own, use `store::newtype_key!` or implement `store::CustomKey`"
     )]
     pub trait Encode {
+        /// The first part of a tuple, and the others. Any other key is its own first part.
+        type First: ?Sized;
+        type Rest;
+
         fn append_to(&self, bytes: &mut Vec<u8>);
 
         fn take_from(bytes: &mut &[u8]) -> Option<Self>
@@ -108,6 +121,9 @@ pub(super) fn after(mut prefix: Vec<u8>) -> Vec<u8> {
 macro_rules! integers {
     ($($type:ty),*) => {$(
         impl Encode for $type {
+            type First = Self;
+            type Rest = ();
+
             fn append_to(&self, bytes: &mut Vec<u8>) {
                 // The inverted sign bit puts negative numbers first.
                 bytes.extend((self ^ Self::MIN).to_be_bytes());
@@ -127,6 +143,9 @@ macro_rules! integers {
 integers!(u8, u16, u32, u64, u128, i8, i16, i32, i64, i128);
 
 impl Encode for [u8] {
+    type First = Self;
+    type Rest = ();
+
     fn append_to(&self, bytes: &mut Vec<u8>) {
         for byte in self {
             bytes.push(*byte);
@@ -139,6 +158,9 @@ impl Encode for [u8] {
 }
 
 impl Encode for Vec<u8> {
+    type First = Self;
+    type Rest = ();
+
     fn append_to(&self, bytes: &mut Vec<u8>) {
         self[..].append_to(bytes);
     }
@@ -161,6 +183,9 @@ impl Encode for Vec<u8> {
 }
 
 impl<const N: usize> Encode for [u8; N] {
+    type First = Self;
+    type Rest = ();
+
     fn append_to(&self, bytes: &mut Vec<u8>) {
         self[..].append_to(bytes);
     }
@@ -175,12 +200,18 @@ impl<const N: usize> Encode for [u8; N] {
 }
 
 impl Encode for str {
+    type First = Self;
+    type Rest = ();
+
     fn append_to(&self, bytes: &mut Vec<u8>) {
         self.as_bytes().append_to(bytes);
     }
 }
 
 impl Encode for String {
+    type First = Self;
+    type Rest = ();
+
     fn append_to(&self, bytes: &mut Vec<u8>) {
         self.as_bytes().append_to(bytes);
     }
@@ -195,6 +226,9 @@ impl Encode for String {
 }
 
 impl Encode for ClusterTime {
+    type First = Self;
+    type Rest = ();
+
     fn append_to(&self, bytes: &mut Vec<u8>) {
         self.0.append_to(bytes);
     }
@@ -209,6 +243,10 @@ impl Encode for ClusterTime {
 }
 
 impl Encode for () {
+    /// It is no key, so a scan allows no further prefix or range.
+    type First = std::convert::Infallible;
+    type Rest = ();
+
     fn append_to(&self, _: &mut Vec<u8>) {}
 
     fn take_from(_: &mut &[u8]) -> Option<Self> {
@@ -220,39 +258,40 @@ impl Encode for () {
     }
 }
 
-impl<A: Key, B: Key> Encode for (A, B) {
-    fn append_to(&self, bytes: &mut Vec<u8>) {
-        self.0.append_to(bytes);
-        self.1.append_to(bytes);
-    }
+macro_rules! tuples {
+    ($(($($part:ident $number:tt),+) => $rest:ty;)+) => {$(
+        impl<$($part: Key),+> Encode for ($($part),+) {
+            type First = A;
+            type Rest = $rest;
 
-    fn take_from(bytes: &mut &[u8]) -> Option<Self> {
-        Some((A::take_from(bytes)?, B::take_from(bytes)?))
-    }
+            fn append_to(&self, bytes: &mut Vec<u8>) {
+                $(self.$number.append_to(bytes);)+
+            }
 
-    fn shape() -> Shape {
-        Shape::Tuple(vec![A::shape(), B::shape()])
-    }
+            fn take_from(bytes: &mut &[u8]) -> Option<Self> {
+                Some(($($part::take_from(bytes)?),+))
+            }
+
+            fn shape() -> Shape {
+                Shape::Tuple(vec![$($part::shape()),+])
+            }
+        }
+    )+};
 }
 
-impl<A: Key, B: Key, C: Key> Encode for (A, B, C) {
-    fn append_to(&self, bytes: &mut Vec<u8>) {
-        self.0.append_to(bytes);
-        self.1.append_to(bytes);
-        self.2.append_to(bytes);
-    }
-
-    fn take_from(bytes: &mut &[u8]) -> Option<Self> {
-        Some((A::take_from(bytes)?, B::take_from(bytes)?, C::take_from(bytes)?))
-    }
-
-    fn shape() -> Shape {
-        Shape::Tuple(vec![A::shape(), B::shape(), C::shape()])
-    }
+tuples! {
+    (A 0, B 1) => B;
+    (A 0, B 1, C 2) => (B, C);
+    (A 0, B 1, C 2, D 3) => (B, C, D);
+    (A 0, B 1, C 2, D 3, E 4) => (B, C, D, E);
+    (A 0, B 1, C 2, D 3, E 4, F 5) => (B, C, D, E, F);
 }
 
 #[diagnostic::do_not_recommend]
 impl<K: CustomKey> Encode for K {
+    type First = Self;
+    type Rest = ();
+
     fn append_to(&self, bytes: &mut Vec<u8>) {
         self.to_stored().append_to(bytes);
     }

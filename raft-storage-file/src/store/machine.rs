@@ -9,6 +9,7 @@ use bytes::Bytes;
 use raft_actor::{
     Batch, BatchStateMachine, ClusterTime, Digest, Encoding, FeedView, Queries, ReadError, SnapshotView,
     StateMachineError,
+    entry::SnapshotMeta,
     internal::{
         AnswerInView, Backend, KeyRecords, MachineInfo, ReadView, SharedMonitor, build_of,
         is_first_application, outside_command, position_in,
@@ -23,7 +24,7 @@ use super::{
     directory::{Directory, Lock, is_no_space_error},
     error::StoreError,
     export::Export,
-    key::{after, row_key},
+    key::row_key,
     lease,
     monitor::Monitor,
     opening::Place,
@@ -51,6 +52,8 @@ pub struct StoreMachine<S> {
     unflushed_batches: u32,
     /// The free space that the next new database waits for, because the last one did not fit.
     needed_bytes: u64,
+    /// See [`Place::sees_all_entries`].
+    sees_all_entries: bool,
     store: PhantomData<fn() -> S>,
     _lock: Lock,
 }
@@ -58,7 +61,9 @@ pub struct StoreMachine<S> {
 /// The state after the last batch. The node asks for these parts in methods that can't fail.
 struct Latest {
     view: View<'static>,
+    /// The application's deadline, and that of the store's own next step.
     deadline: Option<ClusterTime>,
+    own_deadline: Option<ClusterTime>,
     queues: QueueReaders,
     database: Arc<Database>,
 }
@@ -67,10 +72,7 @@ impl Latest {
     fn load<S: Store>(database: &Arc<Database>) -> Result<Latest, StoreError> {
         database.load_capacities(!database.position()?.is_empty())?;
         let view = View::frozen(database, Schema(S::TABLES))?;
-        view.capacities.check_shapes(view.schema, &|table| {
-            let start = row_key(table, &());
-            Ok(view.scan(&start, Some(&after(start.clone())))?.next().transpose()?.is_some())
-        })?;
+        view.capacities.check_shapes(view.schema, &|table| view.has_rows(table))?;
         Latest::of::<S>(&view, database)
     }
 
@@ -79,6 +81,7 @@ impl Latest {
         Latest {
             view: View::current(&database, schema),
             deadline: None,
+            own_deadline: None,
             queues: QueueReaders::default(),
             database,
         }
@@ -88,6 +91,7 @@ impl Latest {
         Ok(Latest {
             view: View::current(database, tables.schema),
             deadline: tables.confirm(S::next_deadline(tables))?,
+            own_deadline: tables.catalog()?.next_step(),
             queues: QueueReaders::of(tables, database)?,
             database: database.clone(),
         })
@@ -97,7 +101,7 @@ impl Latest {
     fn check_types(self) -> Result<Latest, StoreError> {
         let view = View::frozen(&self.database, self.view.schema)?;
         for table in view.schema.0 {
-            let first = view.scan(&row_key(table.identity().0, &()), None)?.next().transpose()?;
+            let first = view.raw_scan(&row_key(table.identity().0, &()), None)?.next().transpose()?;
             first.map(|(key, value)| view.schema.check_row(&key, &value)).transpose()?;
         }
         Ok(self)
@@ -112,12 +116,16 @@ impl<S: Store> StoreMachine<S> {
         repairs: Option<&mut Vec<String>>,
     ) -> Result<StoreMachine<S>, StateMachineError> {
         let (schema, build) = (Schema(S::TABLES), build_of::<S>());
-        schema.check()?;
+        schema.check(S::VERSION)?;
         let directory = place.directory(S::CACHE_BYTES, build);
         let load = |database: Arc<Database>| {
             let mut scrub = Scrub::new(schema, build);
             if database.health.failure().is_some() {
                 return Ok((Latest::unusable(database, schema), scrub));
+            }
+            if place.sees_all_entries {
+                let (view, position) = (View::frozen(&database, schema)?, stored_position(&database)?);
+                view.catalog()?.check((schema, S::VERSION), &position, &|table| view.has_rows(table))?;
             }
             let latest = Latest::load::<S>(&database)?.check_types()?;
             // A new build must decode all rows. In a small store, this one step reads them all.
@@ -128,8 +136,16 @@ impl<S: Store> StoreMachine<S> {
         let (lock, (latest, scrub)) = opened.map_err(|error| directory.storage_error("open", error))?;
         let monitor = Monitor::new(directory.clone(), latest.database.clone(), scrub);
         let (unflushed_batches, needed_bytes, store) = (0, 0, PhantomData);
-        let mut machine =
-            StoreMachine { latest, directory, monitor, unflushed_batches, needed_bytes, store, _lock: lock };
+        let mut machine = StoreMachine {
+            latest,
+            directory,
+            monitor,
+            unflushed_batches,
+            needed_bytes,
+            sees_all_entries: place.sees_all_entries,
+            store,
+            _lock: lock,
+        };
         match machine.store_capacities() {
             Err(error) if error.downcast_ref::<StoreError>().is_none_or(|it| !it.is_damage()) => {
                 Err(machine.directory.storage_error("open", error))
@@ -284,6 +300,10 @@ fn known_version<S: Store>(records: &Records) -> Result<u32, StateMachineError> 
     Ok(position_in(records)?.membership.version().min(S::VERSION))
 }
 
+fn stored_position(database: &Database) -> Result<SnapshotMeta, StoreError> {
+    position_in(&database.position()?).map_err(|error| StoreError::new(error.to_string()))
+}
+
 impl<S> Drop for StoreMachine<S> {
     fn drop(&mut self) {
         self.monitor.note_damage();
@@ -307,14 +327,16 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, Self>) -> Result<(), StateMachineError> {
         let (mut deadline, mut has_new_version) = (self.latest.deadline, false);
+        let (mut time, mut own_deadline): (ClusterTime, Option<ClusterTime>) = Default::default();
         self.write(|tables| {
             let mut may_end_with_members = false;
             while let Some((at, command)) = batch.next_entry()? {
                 may_end_with_members = command.is_none();
                 tables.compares_rows = is_first_application();
-                if tables.enter_version(at.version) {
-                    has_new_version = true;
-                    // The deadline can depend on the room in the outbox.
+                let is_new_version: bool = tables.enter_version(at.version);
+                (has_new_version, time) = (has_new_version || is_new_version, at.time);
+                if outside_command(|| tables.maintain(at))? || is_new_version {
+                    // The deadline can depend on the room in the outbox, and on an index.
                     deadline = outside_command(|| tables.confirm(S::next_deadline(tables)))?;
                 }
                 if deadline.is_some_and(|deadline| deadline <= at.time) {
@@ -337,10 +359,13 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
             // The entry that raises the version has the old one, and the next entry may meet another build.
             if may_end_with_members {
                 let stored = records.iter().cloned().filter_map(|(key, value)| Some((key, value?)));
-                has_new_version |= tables.enter_version(known_version::<S>(&stored.collect())?);
+                let version: u32 = known_version::<S>(&stored.collect())?;
+                has_new_version |= tables.enter_version(version);
+                own_deadline = tables.own_deadline(version, time)?;
             }
             Ok(records)
         })?;
+        self.latest.own_deadline = own_deadline.or(self.latest.own_deadline);
         // After a crash, another build might otherwise store its capacities for this version.
         if has_new_version {
             self.latest.database.flush()?;
@@ -349,7 +374,7 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
     }
 
     fn next_deadline(&self) -> Option<ClusterTime> {
-        self.latest.deadline
+        self.latest.deadline.into_iter().chain(self.latest.own_deadline).min()
     }
 
     fn load_records(&mut self) -> Result<Option<Records>, StateMachineError> {
@@ -398,10 +423,12 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
     }
 
     fn restore(&mut self, records: &Records, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
-        let (mut reader, bytes) =
-            (snapshot::Reader::new(reader, Schema(S::TABLES))?, position_in(records)?.size_bytes);
-        self.replace(records, (bytes, true), &self.latest.database.capacities().inherited(), &mut || {
-            reader.next_row()
+        let (mut reader, position) =
+            (snapshot::Reader::new(reader, Schema(S::TABLES))?, position_in(records)?);
+        let (capacities, checks) = (self.latest.database.capacities().inherited(), self.sees_all_entries);
+        self.replace(records, (position.size_bytes, true), &capacities, &mut || match reader.next_row()? {
+            None if checks => reader.check_catalog(S::VERSION, &position).map(|()| None),
+            row => Ok(row),
         })
         .inspect_err(|error| self.directory.make_room(&self.latest.database, error))
     }
@@ -432,6 +459,7 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
         self.write(|tables| {
             // Another node may have raised them already.
             tables.compares_rows = false;
+            tables.change_catalog(|catalog| catalog.floor = catalog.floor.max(floor))?;
             Ok(S::raise_counters(tables, floor).map(|()| Vec::new())?)
         })
     }
@@ -461,7 +489,7 @@ impl<S: Store> Backend for StoreMachine<S> {
         }
         let old = self.latest.database.clone();
         let view = View::frozen(&old, Schema(S::TABLES))?;
-        let (mut rows, is_checked) = (view.scan(&[], None)?, old.checked_build() == self.directory.build);
+        let (mut rows, is_checked) = (view.raw_scan(&[], None)?, old.checked_build() == self.directory.build);
         let mut next_row =
             || Ok(rows.find(|row| !row.as_ref().is_ok_and(|it| it.0 == CAPACITIES_KEY)).transpose()?);
         self.replace(&old.records()?, (old.size().in_pages, is_checked), &old.capacities(), &mut next_row)?;

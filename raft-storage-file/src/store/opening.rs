@@ -44,12 +44,21 @@ pub struct Place {
     pub(super) data: PathBuf,
     pub(super) node: NodeId,
     pub(super) self_repair: bool,
+    /// A `Standalone` misses the entries without a command, so its indexes can begin late.
+    pub(super) sees_all_entries: bool,
 }
 
 impl Place {
     /// The caller must have checked that `data` belongs to this node.
     pub fn on_real_disk(data: &Path, node: NodeId, self_repair: bool) -> Place {
-        Place { disk: Arc::new(RealDisk), is_exposed: true, data: data.to_owned(), node, self_repair }
+        Place {
+            disk: Arc::new(RealDisk),
+            is_exposed: true,
+            data: data.to_owned(),
+            node,
+            self_repair,
+            sees_all_entries: true,
+        }
     }
 
     pub(super) fn directory(&self, cache_bytes: usize, build: u64) -> Directory {

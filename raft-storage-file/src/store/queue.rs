@@ -132,7 +132,7 @@ impl View<'_> {
             Some(number) => Ok((u64::from_be_bytes(*number), value)),
             None => self.noted(Err(StoreError::undecodable(queue, "an event has no number"))),
         };
-        let rows = self.scan(&row_key(queue, &first), Some(&after(row_key(queue, &()))))?;
+        let rows = self.raw_scan(&row_key(queue, &first), Some(&after(row_key(queue, &()))))?;
         Ok(rows.map(move |row| row.and_then(numbered)))
     }
 

@@ -27,7 +27,7 @@ struct QueueReader {
 
 impl QueueReaders {
     pub(super) fn of(view: &View<'_>, database: &Arc<Database>) -> Result<QueueReaders, StoreError> {
-        let queues = view.schema.0.iter().filter(|table| table.identity().1 != Kind::Map);
+        let queues = view.schema.0.iter().filter(|table| table.identity().1.is_queue());
         queues
             .map(|queue| QueueReader::of(*queue, view, database))
             .collect::<Result<_, _>>()

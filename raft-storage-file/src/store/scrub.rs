@@ -67,9 +67,11 @@ impl Scrub {
         // come from this build.
         let open = if next.is_empty() { View::frozen } else { View::committed };
         let (view, before) = (open(database, self.schema)?, size.in_snapshot);
-        for row in view.scan(next, None)? {
+        let is_new_build: bool = database.checked_build() != self.build;
+        for row in view.raw_scan(next, None)? {
             let (key, value) = row?;
-            if let Err(error) = self.schema.check_row(&key, &value)
+            let entries = |()| if is_new_build { view.check_entries(&key, &value) } else { Ok(()) };
+            if let Err(error) = self.schema.check_row(&key, &value).and_then(entries)
                 && std::mem::take(are_decodable)
             {
                 self.undecodable = Some(error);

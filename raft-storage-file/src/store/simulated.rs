@@ -31,7 +31,11 @@ pub fn simulation<W: Workload<Machine: StoredMachine>>(workload: W) -> Simulatio
 
 impl Place {
     pub(super) fn simulated(disk: Arc<SimulatedDisk>, node: NodeId, self_repair: bool) -> Place {
-        Place { disk, is_exposed: false, data: "/node".into(), node, self_repair }
+        Place { disk, is_exposed: false, data: "/node".into(), node, self_repair, sees_all_entries: true }
+    }
+
+    pub(super) fn standalone(disk: Arc<SimulatedDisk>, node: NodeId) -> Place {
+        Place { sees_all_entries: false, ..Place::simulated(disk, node, false) }
     }
 }
 
@@ -56,7 +60,8 @@ impl<S: Store> StoredMachine for Standalone<S> {
 
 impl<S: Store> OwnDatabase for Standalone<S> {
     fn open(&mut self, node: NodeId, disk: &dyn Disk) -> Result<(), StartError> {
-        self.machine = StoreMachine::on_simulated_disk(node, disk)?;
+        let place = Place::standalone(files_of(disk)?, node);
+        self.machine = StoreMachine::open(&place, None).map_err(StartError::Load)?;
         Ok(())
     }
 

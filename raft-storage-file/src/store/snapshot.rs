@@ -5,10 +5,11 @@ use std::{
     io::{self, BufRead, BufReader, Read, Write},
 };
 
-use raft_actor::StateMachineError;
+use raft_actor::{Encoding, StateMachineError, entry::SnapshotMeta};
 
 use super::{
     capacities::{CAPACITIES_KEY, Capacities},
+    catalog::{CATALOG, Catalog},
     key::Encode,
     table::Schema,
     transaction::View,
@@ -20,7 +21,7 @@ pub(super) const MARK: [u8; 8] = *b"\xC1store\xC1\x01";
 
 /// Writes bytes that are equal for equal states.
 pub(super) fn write_hashes(view: &View<'_>, writer: &mut dyn Write) -> io::Result<()> {
-    for row in view.scan(&[], None).map_err(io::Error::other)? {
+    for row in view.raw_scan(&[], None).map_err(io::Error::other)? {
         let (key, value) = row.map_err(io::Error::other)?;
         // Release 0.1.3 stores the capacities of a snapshot as a row.
         if key == CAPACITIES_KEY {
@@ -44,6 +45,7 @@ pub(super) struct Reader<'a> {
     schema: Schema,
     previous_key: Vec<u8>,
     tables_with_rows: BTreeSet<String>,
+    catalog: Catalog,
 }
 
 impl<'a> Reader<'a> {
@@ -56,6 +58,7 @@ impl<'a> Reader<'a> {
                 schema,
                 previous_key: Vec::new(),
                 tables_with_rows: BTreeSet::new(),
+                catalog: Catalog::default(),
             }),
             Some([version]) => {
                 Err(format!("the snapshot has format {version} of the store; upgrade raft-service").into())
@@ -81,7 +84,20 @@ impl<'a> Reader<'a> {
             }
             return Err(error.into());
         }
+        if key.starts_with(CATALOG.name.as_bytes()) {
+            self.catalog = Encoding::decode_row_value(&value)?;
+        }
         Ok(Some((key, value)))
+    }
+
+    /// Called after the last row, with the version of this build.
+    pub(super) fn check_catalog(
+        &self,
+        version: u32,
+        position: &SnapshotMeta,
+    ) -> Result<(), StateMachineError> {
+        let has_rows = |table: &str| Ok(self.tables_with_rows.contains(table));
+        Ok(self.catalog.check((self.schema, version), position, &has_rows)?)
     }
 
     fn checked_capacities(&self, value: &[u8]) -> Result<Capacities, StateMachineError> {

@@ -34,7 +34,7 @@ impl<S: Store> Standalone<S> {
     /// [`Store::TABLES`] is invalid, or [`Store::next_deadline`] fails.
     #[track_caller]
     pub fn new() -> Standalone<S> {
-        let place = Place::simulated(Arc::new(SimulatedDisk::new()), NodeId(1), false);
+        let place = Place::standalone(Arc::new(SimulatedDisk::new()), NodeId(1));
         let machine = StoreMachine::open(&place, None).unwrap_or_else(|error| panic!("{error}"));
         Standalone { machine, records: Records::new(), last: Position::default() }
     }
@@ -58,8 +58,15 @@ impl<S: Store> Standalone<S> {
     pub fn advance_to(&mut self, time: ClusterTime) -> StoreResult<()> {
         let (id, time) = (LogId::new(Term(1), self.last.id.index.next()), time.max(self.last.time));
         self.last = Position::new(id).with_time(time).with_version(S::VERSION);
-        match self.machine.next_deadline() {
-            Some(deadline) if deadline <= time => self.change(self.last, S::fire),
+        self.begin_entry(self.last)
+    }
+
+    /// Does what a node does before the command of an entry.
+    fn begin_entry(&mut self, at: Position) -> StoreResult<()> {
+        self.change(at, |tables, at| tables.maintain(at))?;
+        let deadline: Option<ClusterTime> = S::next_deadline(&self.view())?;
+        match deadline {
+            Some(deadline) if deadline <= at.time => self.change(at, S::fire),
             _ => Ok(()),
         }
     }
@@ -77,6 +84,7 @@ impl<S: Store> Standalone<S> {
         let (mut change, mut output) = (Some(change), None);
         let written = self.machine.write(|tables| {
             tables.enter_version(at.version);
+            tables.start_in(at.version)?;
             output = change.take().map(|change| change(tables, at)).transpose()?;
             Ok(Vec::new())
         });
@@ -116,12 +124,15 @@ impl<S: Store> StateMachine for Standalone<S> {
     }
 
     fn fire(&mut self, at: Position) {
-        self.change(at, S::fire).unwrap_or_else(StoreError::raise);
+        self.begin_entry(at).unwrap_or_else(StoreError::raise);
     }
 
     fn raise_counters(&mut self, floor: u64) {
-        self.change(Position::default(), |tables, _| S::raise_counters(tables, floor))
-            .unwrap_or_else(StoreError::raise);
+        let raise = |tables: &mut Transaction<'_>, _| {
+            tables.change_catalog(|catalog| catalog.floor = catalog.floor.max(floor))?;
+            S::raise_counters(tables, floor)
+        };
+        self.change(Position::default(), raise).unwrap_or_else(StoreError::raise);
     }
 
     fn version(&self) -> u32 {

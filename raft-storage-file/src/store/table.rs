@@ -11,19 +11,22 @@ use raft_actor::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 
-pub(super) use self::sealed::{Declared, Kind, Queue};
+pub(super) use self::sealed::{AnyIndex, Declared, IndexInfo, Kind, Queue};
 use super::{
+    catalog::CATALOG,
     error::StoreError,
     key::{Encode, Key, Shape},
 };
 
-/// An ordered map on disk. Declare it as a constant, and list it in [`Store::TABLES`](super::Store::TABLES).
+/// An ordered map on disk. Declare it in [`tables!`](super::tables).
 ///
 /// Values use MessagePack, so a release can add a field with a default. The name must never change. While the
 /// table has rows, a node refuses a build whose keys have other stored parts, such as `i64` for `u64`.
 #[derive(Debug)]
 pub struct Table<K, V> {
     pub(super) name: &'static str,
+    until: Option<u32>,
+    is_correctable: bool,
     types: PhantomData<fn() -> (K, V)>,
 }
 
@@ -38,16 +41,70 @@ impl<K, V> Clone for Table<K, V> {
 impl<K, V> Table<K, V> {
     /// Declares a table. Every row stores the name, so keep it short.
     pub const fn new(name: &'static str) -> Table<K, V> {
-        Table { name, types: PhantomData }
+        Table { name, until: None, is_correctable: false, types: PhantomData }
+    }
+
+    /// Drops the table once this [version](super::Store::VERSION) is in force. From then on, an access fails,
+    /// and the store removes the rows in the background. Its name can't be used again.
+    ///
+    /// Keep the declaration until no node, backup or log archive that you need is older than this version.
+    pub const fn until(mut self, version: u32) -> Table<K, V> {
+        self.until = Some(version);
+        self
+    }
+
+    /// Lets operators change, delete and add rows with `raftctl table`. The indexes follow, but a correction
+    /// publishes no event, updates no total in another row, and erases no stored output.
+    pub const fn correctable(mut self) -> Table<K, V> {
+        self.is_correctable = true;
+        self
     }
 }
 
-/// A [`Table`], [`FeedTable`](super::FeedTable) or [`OutboxTable`](super::OutboxTable) of any type.
+/// Declares the tables, indexes, sequences and queues of a store, and lists them in the constant `TABLES`.
+///
+/// ```
+/// # use raft_storage_file as raft_service;
+/// use raft_actor::Position;
+/// use raft_service::store::{self, AnyTable, Sequence, Store, StoreResult, Table, Transaction};
+///
+/// store::tables! {
+///     const NOTES: Table<u64, String> = Table::new("notes");
+///     const IDS: Sequence = Sequence::new("ids");
+/// }
+///
+/// struct Notes;
+///
+/// impl Store for Notes {
+///     type Command = String;
+///     type Output = u64;
+///     const TABLES: &[&dyn AnyTable] = TABLES;
+///
+///     fn apply(tables: &mut Transaction, _: Position, text: String) -> StoreResult<u64> {
+///         let id = tables.next_id(IDS)?;
+///         tables.insert(NOTES, &id, &text).map(|()| id)
+///     }
+/// }
+/// ```
+#[doc(hidden)]
+#[macro_export]
+macro_rules! __store_tables {
+    ($($(#[$attribute:meta])* $visibility:vis const $name:ident: $type:ty = $value:expr;)*) => {
+        $($(#[$attribute])* $visibility const $name: $type = $value;)*
+
+        pub(crate) const TABLES: &[&dyn $crate::store::AnyTable] = &[$(&$name),*];
+    };
+}
+
+/// A [`Table`], [`Index`](super::Index), [`Sequence`](super::Sequence), [`FeedTable`](super::FeedTable) or
+/// [`OutboxTable`](super::OutboxTable) of any type.
 pub trait AnyTable: Declared {}
 
 impl<T: Declared> AnyTable for T {}
 
 mod sealed {
+    use std::any::Any;
+
     use raft_actor::{StateMachineError, internal::offline::Recode};
     use serde::{Serialize, de::DeserializeOwned};
 
@@ -58,6 +115,37 @@ mod sealed {
         Map,
         Feed,
         Outbox,
+        Index,
+        Sequence,
+    }
+
+    impl Kind {
+        pub fn is_queue(self) -> bool {
+            matches!(self, Kind::Feed | Kind::Outbox)
+        }
+    }
+
+    #[derive(Clone, Copy, Debug)]
+    pub struct IndexInfo {
+        pub name: &'static str,
+        pub table: &'static str,
+        pub is_unique: bool,
+        pub since: u32,
+        pub until: Option<u32>,
+    }
+
+    /// An index without its types. No key here includes the name of a table or an index.
+    pub trait AnyIndex {
+        fn info(&self) -> &IndexInfo;
+
+        /// Decodes a row for [`AnyIndex::append_key`], also that of the table's other indexes.
+        fn decode(&self, key: &[u8], value: &[u8]) -> Result<Box<dyn Any>, StateMachineError>;
+
+        /// Appends the key that a row has in this index, and returns whether it has one.
+        fn append_key(&self, row: &dyn Any, bytes: &mut Vec<u8>) -> Result<bool, StateMachineError>;
+
+        /// Returns the row's own key, with which the key of its entry ends.
+        fn key_of_row<'a>(&self, entry: &'a [u8]) -> Option<&'a [u8]>;
     }
 
     /// A feed or an outbox.
@@ -67,6 +155,19 @@ mod sealed {
 
     pub trait Declared: Sync {
         fn identity(&self) -> (&'static str, Kind);
+
+        /// Returns the version that drops it.
+        fn until(&self) -> Option<u32> {
+            None
+        }
+
+        fn is_correctable(&self) -> bool {
+            false
+        }
+
+        fn as_index(&self) -> Option<&dyn AnyIndex> {
+            None
+        }
 
         /// Returns the declared capacity of a queue.
         fn capacity(&self) -> Option<u64> {
@@ -95,6 +196,14 @@ impl<K: Key, V: PartialEq + Serialize + DeserializeOwned> Declared for Table<K, 
         (self.name, Kind::Map)
     }
 
+    fn until(&self) -> Option<u32> {
+        self.until
+    }
+
+    fn is_correctable(&self) -> bool {
+        self.is_correctable
+    }
+
     fn hash_row(&self, key: &[u8], value: &[u8]) -> Result<u64, StateMachineError> {
         Ok(Digest::of(&decode_row::<K, V>(key, value)?.1).compute()?.hash)
     }
@@ -117,18 +226,30 @@ pub(super) fn decode_row<K: Key, V: Serialize + DeserializeOwned>(
     Ok((key, Encoding::decode_row_value(value)?))
 }
 
+/// Sequences can use rows of a table whose other rows are counters by hand.
+fn can_share_name(tables: [&dyn AnyTable; 2]) -> bool {
+    let is_plain =
+        |it: &&dyn AnyTable| it.identity().1 == Kind::Map && it.until().is_none() && !it.is_correctable();
+    let is_sequence = |it: &&dyn AnyTable| it.identity().1 == Kind::Sequence;
+    tables.iter().any(is_sequence)
+        && tables.iter().all(|it| is_sequence(it) || is_plain(it))
+        && tables[0].types().0 == tables[1].types().0
+}
+
 /// The tables of a store.
 #[derive(Clone, Copy)]
 pub(super) struct Schema(pub(super) &'static [&'static dyn AnyTable]);
 
 impl Schema {
-    pub(super) fn check(self) -> Result<(), String> {
+    /// `version` is that of the build.
+    pub(super) fn check(self, version: u32) -> Result<(), String> {
         for (index, table) in self.0.iter().enumerate() {
             let ((name, kind), earlier) = (table.identity(), Schema(&self.0[..index]));
-            if earlier.named(name).is_some() {
+            if earlier.named(name).is_some_and(|other| !can_share_name([other, *table])) {
                 return Err(format!("`Store::TABLES` has two tables named `{name}`; rename the new one"));
             }
-            if kind != Kind::Map && !table.is_named_outbox() && earlier.of_kind(kind).is_some() {
+            self.check_versions(*table, version)?;
+            if kind.is_queue() && !table.is_named_outbox() && earlier.of_kind(kind).is_some() {
                 let advice = match kind {
                     Kind::Outbox => "declare the new one of the two with `OutboxTable::named`",
                     _ => "merge the two",
@@ -139,8 +260,36 @@ impl Schema {
         Ok(())
     }
 
+    fn check_versions(self, table: &dyn AnyTable, version: u32) -> Result<(), String> {
+        let (name, info): (&str, Option<&IndexInfo>) =
+            (table.identity().0, table.as_index().map(AnyIndex::info));
+        let (since, until): (u32, Option<u32>) = (info.map_or(1, |it| it.since), table.until());
+        let last: u32 = until.unwrap_or(since);
+        if until.is_some_and(|until| until <= since) {
+            return Err(format!("`{name}` is dropped before it begins; pass a higher version to `until`"));
+        }
+        if last > version {
+            return Err(format!("`{name}` changes in version {last}; set `Store::VERSION` to {last}"));
+        }
+        let Some(IndexInfo { table: rows, .. }) = info else { return Ok(()) };
+        match self.named(rows).filter(|it| it.identity().1 == Kind::Map).map(|it| it.until()) {
+            None => {
+                Err(format!("`Store::TABLES` has the index `{name}`, but not its table `{rows}`; add it"))
+            }
+            Some(Some(end)) if until.is_none_or(|until| until > end) => {
+                Err(format!("the index `{name}` outlasts its table; declare it with `.until({end})`"))
+            }
+            Some(_) => Ok(()),
+        }
+    }
+
+    /// This also finds the store's own table.
     pub(super) fn named(self, name: &str) -> Option<&'static dyn AnyTable> {
-        self.0.iter().copied().find(|table| table.identity().0 == name)
+        self.0.iter().copied().chain([&CATALOG as &dyn AnyTable]).find(|table| table.identity().0 == name)
+    }
+
+    pub(super) fn indexes(self) -> impl Iterator<Item = &'static dyn AnyIndex> {
+        self.0.iter().filter_map(|table| table.as_index())
     }
 
     /// Returns the name and the declared capacity of each queue.

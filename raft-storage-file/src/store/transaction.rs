@@ -16,14 +16,16 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     capacities::Capacities,
+    catalog::{CATALOG, Catalog},
     cursor::{Cursor, bounds},
     database::Database,
     error::StoreError,
     health::Health,
+    index::Duplicate,
     key::{Key, Prefix, after, row_key},
     lease::Lease,
     size::{Change, Size},
-    table::{Schema, Table, decode_row},
+    table::{IndexInfo, Schema, Table, decode_row},
 };
 use crate::store_format::{ROWS, Raw, Row, verified_value, with_checksum};
 
@@ -33,6 +35,8 @@ pub struct View<'a> {
     health: Arc<Health>,
     pub(super) schema: Schema,
     pub(super) capacities: Arc<Capacities>,
+    /// Read on demand.
+    pub(super) catalog: OnceLock<Catalog>,
     /// The first error that the application has received.
     error: OnceLock<StoreError>,
 }
@@ -73,7 +77,7 @@ impl<'a> View<'a> {
             Bound::Excluded(key) => row_key(table.name, key),
             Bound::Unbounded => after(all),
         };
-        Ok(Rows::new(table, self.scan(&start, Some(&end))?))
+        Ok(Rows::new(table, self.raw_scan(&start, Some(&end))?))
     }
 
     /// Returns the rows whose key is a pair that begins with `first`, in ascending order.
@@ -83,18 +87,18 @@ impl<'a> View<'a> {
         first: &Q,
     ) -> Result<Rows<'_, (A, B), V>, StoreError> {
         let start = self.key_in(table.name, first)?;
-        Ok(Rows::new(table, self.scan(&start, Some(&after(start.clone())))?))
+        Ok(Rows::new(table, self.raw_scan(&start, Some(&after(start.clone())))?))
     }
 
-    /// Returns the rows whose key is a pair or a triple that begins with `prefix`, in ascending order. The
-    /// prefix is the first part, or the first two parts of a triple.
+    /// Returns the rows whose key is a tuple that begins with `prefix`, in ascending order. The prefix is the
+    /// first part, or the first two parts of a triple. [`View::scan`] can select more.
     pub fn starting_with<K: Key, V, P: Prefix<K> + ?Sized>(
         &self,
         table: Table<K, V>,
         prefix: &P,
     ) -> Result<Rows<'_, K, V>, StoreError> {
         let start = self.key_in(table.name, prefix)?;
-        Ok(Rows::new(table, self.scan(&start, Some(&after(start.clone())))?))
+        Ok(Rows::new(table, self.raw_scan(&start, Some(&after(start.clone())))?))
     }
 
     fn new(source: Source<'a>, database: &Database, schema: Schema) -> View<'a> {
@@ -103,6 +107,7 @@ impl<'a> View<'a> {
             health: database.health.clone(),
             schema,
             capacities: database.capacities(),
+            catalog: OnceLock::new(),
             error: OnceLock::new(),
         }
     }
@@ -131,7 +136,7 @@ impl<'a> View<'a> {
         self.error.get().map_or(result, |error| Err(error.clone()))
     }
 
-    pub(super) fn scan(&self, start: &[u8], end: Option<&[u8]>) -> Result<Scan<'_>, StoreError> {
+    pub(super) fn raw_scan(&self, start: &[u8], end: Option<&[u8]>) -> Result<RawScan<'_>, StoreError> {
         let end = end.map(|end| end.max(start));
         let cursor = self.noted(match &self.source {
             Source::Read(rows) => self.health.guard(|| Ok(Cursor::Open(rows.range(bounds(start, end))?))),
@@ -139,10 +144,10 @@ impl<'a> View<'a> {
             Source::Current(database) => Ok(Cursor::paged(&**database, start, end)),
             Source::Leased(lease) => Ok(Cursor::paged(&**lease, start, end)),
         })?;
-        Ok(Scan { cursor: Some(cursor), health: &self.health, error: &self.error })
+        Ok(RawScan { cursor: Some(cursor), health: &self.health, error: &self.error })
     }
 
-    fn get_raw(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+    pub(super) fn get_raw(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         self.noted(match &self.source {
             Source::Read(rows) => self.health.guard(|| verified_value(rows, key)),
             Source::Write(rows) => self.health.guard(|| verified_value(rows, key)),
@@ -151,10 +156,29 @@ impl<'a> View<'a> {
         })
     }
 
+    pub(super) fn catalog(&self) -> Result<&Catalog, StoreError> {
+        if let Some(catalog) = self.catalog.get() {
+            return Ok(catalog);
+        }
+        let stored: Option<Catalog> = self.get(CATALOG, &())?;
+        Ok(self.catalog.get_or_init(|| stored.unwrap_or_default()))
+    }
+
+    /// Fails unless the application may use the rows with this name.
+    pub(super) fn check_table(&self, name: &str) -> Result<(), StoreError> {
+        let problem: &str =
+            match self.schema.named(name).filter(|it| it.as_index().is_none()).map(|it| it.until()) {
+                None => "is unknown; add it to `Store::TABLES`",
+                Some(until @ Some(_)) if self.catalog()?.has_dropped(name, until) => {
+                    "was dropped; do not use it"
+                }
+                Some(_) => return Ok(()),
+            };
+        self.noted(Err(StoreError::new(format!("the table `{name}` {problem}"))))
+    }
+
     fn key_in<K: Key + ?Sized>(&self, table: &str, key: &K) -> Result<Vec<u8>, StoreError> {
-        let unknown =
-            || StoreError::new(format!("the table `{table}` is unknown; add it to `Store::TABLES`"));
-        self.noted(self.schema.named(table).map(|_| row_key(table, key)).ok_or_else(unknown))
+        self.check_table(table).map(|()| row_key(table, key))
     }
 
     pub(super) fn noted<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
@@ -169,17 +193,39 @@ pub struct Transaction<'a> {
     pub(super) change: Change,
     /// Whether `insert` refuses a value that would change. Never set for a command that may be acknowledged.
     pub(super) compares_rows: bool,
+    /// The version whose new indexes and drops have all begun, or 0.
+    pub(super) started_version: u32,
 }
 
 impl<'a> Transaction<'a> {
     /// Sets the value of a key. Fails unless the encoded value decodes to an equal one. Wrap a cache in
     /// [`Transient`](raft_actor::Transient).
+    ///
+    /// It always fails for a table with a [unique](super::Index::unique) index.
     pub fn insert<K: Key + Borrow<Q>, V: PartialEq + Serialize + DeserializeOwned, Q: Key + ?Sized>(
         &mut self,
         table: Table<K, V>,
         key: &Q,
         value: &V,
     ) -> Result<(), StoreError> {
+        let is_unique = |it: &IndexInfo| it.table == table.name && it.is_unique && it.until.is_none();
+        if !self.schema.indexes().any(|index| is_unique(index.info()))
+            && self.try_insert(table, key, value)?.is_ok()
+        {
+            return Ok(());
+        }
+        let message = format!("the table `{}` has a unique index; call `try_insert`", table.name);
+        self.noted(Err(StoreError::new(message)))
+    }
+
+    /// Does the same as [`Transaction::insert`], unless another row has the same key in a unique index. A row
+    /// that keeps its key always passes. While an index fills itself, this sees only the rows that it has.
+    pub fn try_insert<K: Key + Borrow<Q>, V: PartialEq + Serialize + DeserializeOwned, Q: Key + ?Sized>(
+        &mut self,
+        table: Table<K, V>,
+        key: &Q,
+        value: &V,
+    ) -> Result<Result<(), Duplicate>, StoreError> {
         let failed =
             |cause| StoreError::new(format!("cannot encode a value for the table `{}`: {cause}", table.name));
         let encoded = self.noted(Encoding::encode_row_value(value).map_err(failed))?;
@@ -194,7 +240,7 @@ impl<'a> Transaction<'a> {
         if self.compares_rows {
             self.noted(check_unchanged(value, &read).map_err(|cause| refused(&cause)))?;
         }
-        self.set(&self.key_in(table.name, key)?, Some(encoded)).map(drop)
+        Ok(self.set_row(table.name, &self.key_in(table.name, key)?, Some(encoded))?.map(drop))
     }
 
     /// Removes a key, and returns whether it was there.
@@ -203,7 +249,7 @@ impl<'a> Transaction<'a> {
         table: Table<K, V>,
         key: &Q,
     ) -> Result<bool, StoreError> {
-        self.set(&self.key_in(table.name, key)?, None)
+        Ok(self.set_row(table.name, &self.key_in(table.name, key)?, None)? == Ok(true))
     }
 
     pub(super) fn new(
@@ -216,6 +262,7 @@ impl<'a> Transaction<'a> {
             view: View::new(Source::Write(rows), database, schema),
             change: Change::default(),
             compares_rows: true,
+            started_version: 0,
         })
     }
 
@@ -225,7 +272,17 @@ impl<'a> Transaction<'a> {
         changed.map(|changed| self.view.capacities = Arc::new(changed)).is_some()
     }
 
+    /// Writes or removes a row without its entries in indexes, and returns whether it was there.
     pub(super) fn set(&mut self, key: &[u8], value: Option<Vec<u8>>) -> Result<bool, StoreError> {
+        self.store(key, value, true)
+    }
+
+    /// Does the same for a change that is no part of a command's recorded result.
+    pub(super) fn set_derived(&mut self, key: &[u8], value: Option<Vec<u8>>) -> Result<bool, StoreError> {
+        self.store(key, value, false)
+    }
+
+    fn store(&mut self, key: &[u8], value: Option<Vec<u8>>, is_result: bool) -> Result<bool, StoreError> {
         let Source::Write(rows) = &mut self.view.source else {
             unreachable!("`new` opens the rows for writing")
         };
@@ -235,7 +292,9 @@ impl<'a> Transaction<'a> {
                 Some(stored) => rows.insert(key, &**stored)?,
                 None => rows.remove(key)?,
             };
-            add_changed_row(key, previous.as_ref().map(|it| it.value()), stored.as_deref());
+            if is_result {
+                add_changed_row(key, previous.as_ref().map(|it| it.value()), stored.as_deref());
+            }
             Ok(previous.map(|it| it.value().len()))
         });
         let previous = self.noted(previous)?;
@@ -256,14 +315,14 @@ impl<'a> Deref for Transaction<'a> {
 }
 
 /// Rows as bytes.
-pub(super) struct Scan<'a> {
+pub(super) struct RawScan<'a> {
     /// `None` after an error, so that a loop that ignores errors ends.
     cursor: Option<Cursor<'a>>,
     health: &'a Health,
     error: &'a OnceLock<StoreError>,
 }
 
-impl Scan<'_> {
+impl RawScan<'_> {
     fn step(&mut self, is_forward: bool) -> Option<Result<Row, StoreError>> {
         self.cursor.as_mut()?.step(self.health, is_forward).map_err(|error| self.end(error)).transpose()
     }
@@ -275,7 +334,7 @@ impl Scan<'_> {
     }
 }
 
-impl Iterator for Scan<'_> {
+impl Iterator for RawScan<'_> {
     type Item = Result<Row, StoreError>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -283,15 +342,21 @@ impl Iterator for Scan<'_> {
     }
 }
 
+impl DoubleEndedIterator for RawScan<'_> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        self.step(false)
+    }
+}
+
 /// Reads keys and values on demand, from either end of a range. It ends after an error.
 pub struct Rows<'a, K, V> {
     table: Table<K, V>,
     name_bytes: usize,
-    scan: Scan<'a>,
+    scan: RawScan<'a>,
 }
 
 impl<'a, K: Key, V> Rows<'a, K, V> {
-    fn new(table: Table<K, V>, scan: Scan<'a>) -> Rows<'a, K, V> {
+    fn new(table: Table<K, V>, scan: RawScan<'a>) -> Rows<'a, K, V> {
         Rows { name_bytes: row_key(table.name, &()).len(), table, scan }
     }
 

@@ -13,7 +13,7 @@ use super::{
 /// Returns the name of each, with the number of events that wait in it.
 pub(super) fn find(view: &View<'_>) -> Result<Vec<(String, u64)>, StoreError> {
     let (mut found, mut next) = (Vec::new(), Vec::new());
-    while let Some((key, value)) = view.scan(&next, None)?.next().transpose()?
+    while let Some((key, value)) = view.raw_scan(&next, None)?.next().transpose()?
         && let Some(name) = String::take_from(&mut &*key).filter(|_| key != CAPACITIES_KEY)
     {
         let head_key = row_key(&name, &());

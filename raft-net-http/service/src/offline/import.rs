@@ -54,7 +54,8 @@ pub(super) fn run(program: Program, file: &Path, out: &Path) -> Result<String> {
                 ["export", "session", "idempotency_key", "end"].iter().any(|it| line.find(it).is_some())
             };
             read_lines(&mut |line| if is_general(line) { import.add(line) } else { tables.add(line) })?;
-            let (head, rows) = (import.head()?, tables.finish()?);
+            let head = import.head()?;
+            let rows = tables.finish(head.version)?;
             let view = with_sessions(import.parts.remove(&None).unwrap_or_default().sessions.join()?, rows);
             backups::write(output, head, Content::Single(view), &mut |state| dump.check(state))?;
             head

@@ -76,11 +76,11 @@ impl TableImport {
         self.importer.add_row(line.number, key, value)
     }
 
-    pub(super) fn finish(mut self) -> Result<SnapshotView> {
+    pub(super) fn finish(mut self, version: u32) -> Result<SnapshotView> {
         if let Some(line) = self.importer.first_repeated()? {
             return Err(in_line(line)("an earlier line has the same `table` and `key`"));
         }
-        self.importer.finish(&|name, first| match (self.queues.get(name), first) {
+        self.importer.finish(version, &|name, first| match (self.queues.get(name), first) {
             (Some((dropped, _)), Some(first)) if first <= *dropped => {
                 Err(format!("each event of \"{name}\" needs a higher key than `dropped`").into())
             }

@@ -1,17 +1,23 @@
 //! Collects the rows of an export. A temporary database sorts them, so they need not fit in memory.
 
-use std::{mem, path::Path, sync::Arc};
+use std::{
+    io::{self, Write},
+    mem,
+    path::Path,
+    sync::Arc,
+};
 
 use raft_actor::{
-    SnapshotView,
+    ClusterTime, SnapshotView,
     internal::offline::{Fault, decode_edited},
 };
 
 use super::{Dump, Result};
-use crate::store::{capacities::Capacities, database::Database, table::Kind};
+use crate::store::{capacities::Capacities, database::Database, transaction::Transaction};
 
 /// The size of the rows in one transaction.
 const BATCH_BYTES: usize = 16 << 20;
+const STEPS_PER_BATCH: usize = 1000;
 
 /// Gets the name of a queue and the number of its first event. Returns the numbers of the last dropped and
 /// the last delivered event, if the export has them.
@@ -69,8 +75,8 @@ impl Importer {
         )
     }
 
-    /// Writes the heads of the queues, and returns the snapshot.
-    pub fn finish(mut self, numbers_of: QueueNumbers<'_>) -> Result<SnapshotView> {
+    /// Writes the heads of the queues and the indexes of this version, and returns the snapshot.
+    pub fn finish(mut self, version: u32, numbers_of: QueueNumbers<'_>) -> Result<SnapshotView> {
         if !self.rows.is_empty() {
             self.store()?;
         }
@@ -81,16 +87,36 @@ impl Importer {
                 tables.view.capacities =
                     Arc::new(self.capacities.unwrap_or_else(|| Capacities::default().inherited()));
                 for (name, kind) in
-                    schema.0.iter().map(|it| it.identity()).filter(|(_, kind)| *kind != Kind::Map)
+                    schema.0.iter().map(|it| it.identity()).filter(|(_, kind)| kind.is_queue())
                 {
                     let first: Option<u64> = tables.numbers(name, 0)?.next().transpose()?;
                     if let Some(numbers) = numbers_of(name, first)? {
                         tables.count_events(name, kind, numbers)?;
                     }
                 }
-                Ok(())
+                Ok(tables.start_in(version).map(drop)?)
             }),
         )?;
+        while take_steps(self.dump, &self.database)? {}
         self.dump.snapshot(&self.database)
     }
+}
+
+/// Fills indexes and empties dropped tables for one transaction. Returns whether steps remain.
+fn take_steps(dump: Dump, database: &Database) -> Result<bool> {
+    let mut has_more: bool = false;
+    let steps = |tables: &mut Transaction<'_>| {
+        (0..STEPS_PER_BATCH).try_for_each(|_| tables.step(ClusterTime(0)))?;
+        let catalog = tables.catalog()?;
+        has_more = catalog.next_step().is_some();
+        for (name, head) in catalog.indexes.iter().filter(|(_, head)| !has_more && head.duplicates > 0) {
+            let count: u64 = head.duplicates;
+            let _ = writeln!(
+                io::stderr(),
+                "warning: the unique index `{name}` has {count} duplicates, so it is not ready"
+            );
+        }
+        Ok(())
+    };
+    dump.write(database, Box::new(steps)).map(|()| has_more)
 }

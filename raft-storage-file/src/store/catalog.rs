@@ -1,0 +1,152 @@
+//! The store's own row: the state of each index and of each dropped table, and the floor of the sequences.
+//!
+//! Only entries of the log change it, so all replicas agree. A store that uses none of these has no such row.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use raft_actor::{ClusterTime, Encoding, entry::SnapshotMeta};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    error::StoreError,
+    key::row_key,
+    table::{AnyIndex, Schema, Table},
+    transaction::Transaction,
+};
+
+/// The digit is the version of the format.
+pub(super) const CATALOG: Table<(), Catalog> = Table::new("\u{10FFFE}1");
+
+/// Snapshots contain the names of the fields.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Catalog {
+    /// Each sequence continues above this number.
+    pub(super) floor: u64,
+    /// The earliest time of the next step.
+    pub(super) due: ClusterTime,
+    /// The indexes that the store keeps up to date.
+    pub(super) indexes: BTreeMap<String, IndexHead>,
+    pub(super) dropped: BTreeMap<String, Dropped>,
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct IndexHead {
+    pub(super) table: String,
+    pub(super) is_unique: bool,
+    /// The rows below this key may still lack their entries.
+    pub(super) below: Option<Bytes>,
+    /// How many rows the steps have read.
+    pub(super) rows: u64,
+    /// The number of entries minus the number of their keys. Only a unique index counts them.
+    pub(super) duplicates: u64,
+}
+
+impl IndexHead {
+    pub(super) fn is_ready(&self) -> bool {
+        self.below.is_none() && self.duplicates == 0
+    }
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Dropped {
+    pub(super) version: u32,
+    pub(super) has_rows: bool,
+    /// How many rows the steps have removed.
+    pub(super) rows: u64,
+}
+
+/// What a declaration asks for once its version is in force.
+pub(super) enum Start {
+    Fill(&'static dyn AnyIndex),
+    Drop(&'static str, u32),
+}
+
+impl Catalog {
+    /// Returns the time of the next step, if there is one.
+    pub(super) fn next_step(&self) -> Option<ClusterTime> {
+        let fills: bool = self.indexes.values().any(|head| head.below.is_some());
+        (fills || self.dropped.values().any(|it| it.has_rows)).then_some(self.due)
+    }
+
+    pub(super) fn has_dropped(&self, name: &str, until: Option<u32>) -> bool {
+        until.is_some_and(|until| self.dropped.get(name).is_some_and(|it| it.version == until))
+    }
+
+    /// Returns the first thing that has not begun, although this version asks for it.
+    pub(super) fn next_start(&self, schema: Schema, version: u32) -> Option<Start> {
+        schema.0.iter().find_map(|table| {
+            let (name, until): (&'static str, Option<u32>) = (table.identity().0, table.until());
+            if self.has_dropped(name, until) {
+                return None;
+            }
+            if let Some(until) = until.filter(|until| *until <= version) {
+                return Some(Start::Drop(name, until));
+            }
+            let index = table.as_index().filter(|it| it.info().since <= version)?;
+            (!self.indexes.contains_key(name)).then_some(Start::Fill(index))
+        })
+    }
+
+    /// Fails if this build would treat the state at `position` differently than the other replicas have.
+    pub(super) fn check(
+        &self,
+        (schema, own_version): (Schema, u32),
+        position: &SnapshotMeta,
+        has_rows: &dyn Fn(&str) -> Result<bool, StoreError>,
+    ) -> Result<(), StoreError> {
+        let version: u32 = position.membership.version();
+        // The node refuses the state of a newer version with a better message.
+        if version > own_version {
+            return Ok(());
+        }
+        let (next, refuse) = (version + 1, |message: String| Err(StoreError::new(message)));
+        for (name, head) in &self.indexes {
+            let Some(info) = schema.named(name).and_then(|it| it.as_index()).map(AnyIndex::info) else {
+                return refuse(format!(
+                    "the data has the index `{name}`, but `Store::TABLES` lacks it; to drop it, declare it \
+                     with `.until({next})`, and set `VERSION` to {next}"
+                ));
+            };
+            if info.table != head.table || info.is_unique != head.is_unique || info.since > version {
+                return refuse(format!(
+                    "the data has the index `{name}` with another table, `unique` or `since`; keep its \
+                     declaration, and add an index with a new name"
+                ));
+            }
+        }
+        for table in schema.0 {
+            let name: &str = table.identity().0;
+            let is_unknown: bool = !self.indexes.contains_key(name) && !self.has_dropped(name, table.until());
+            let is_reused: bool = self.dropped.contains_key(name) && !self.has_dropped(name, table.until());
+            if is_reused || (table.as_index().is_some() && is_unknown && has_rows(name)?) {
+                return refuse(format!("an earlier table or index had the name `{name}`; choose a new one"));
+            }
+        }
+        // The entry that raises the version still has the old one.
+        let has_begun: bool = position.last > position.membership_log_id;
+        match self.next_start(schema, version).filter(|_| has_begun) {
+            None => Ok(()),
+            Some(Start::Fill(index)) => refuse(format!(
+                "the data is at version {version}, and lacks the index `{}`; declare it with \
+                 `.since({next})`, and set `VERSION` to {next}",
+                index.info().name
+            )),
+            Some(Start::Drop(name, _)) => refuse(format!(
+                "the data is at version {version}, which has not dropped `{name}`; declare it with \
+                 `.until({next})`, and set `VERSION` to {next}"
+            )),
+        }
+    }
+}
+
+impl Transaction<'_> {
+    pub(super) fn change_catalog(&mut self, change: impl FnOnce(&mut Catalog)) -> Result<(), StoreError> {
+        let mut catalog: Catalog = self.catalog()?.clone();
+        change(&mut catalog);
+        let encoded = Encoding::encode_row_value(&catalog).map_err(|it| StoreError::new(it.to_string()));
+        self.set_derived(&row_key(CATALOG.name, &()), Some(self.noted(encoded)?))?;
+        self.view.catalog = catalog.into();
+        Ok(())
+    }
+}

@@ -1,0 +1,148 @@
+//! Keeps the entries of the indexes in step with their rows.
+//!
+//! An entry is a row without a value. Its key is the name of the index, the row's key in the index, and the
+//! row's own key.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use super::{
+    error::StoreError,
+    index::Duplicate,
+    key::{Encode, after, row_key},
+    table::AnyIndex,
+    transaction::{Transaction, View},
+};
+
+#[derive(PartialEq)]
+pub(super) struct Entry {
+    bytes: Vec<u8>,
+    /// Where the row's own key begins.
+    own_key_at: usize,
+}
+
+/// Returns the entry of a row in each of these indexes, which have the same table. `key` includes its name.
+pub(super) fn entries_of(
+    indexes: &[&dyn AnyIndex],
+    key: &[u8],
+    value: Option<&[u8]>,
+) -> Result<Vec<Option<Entry>>, StoreError> {
+    let (Some(first), Some(value)) = (indexes.first(), value) else {
+        return Ok(indexes.iter().map(|_| None).collect());
+    };
+    let table: &str = first.info().table;
+    let own_key: &[u8] = &key[row_key(table, &()).len()..];
+    let entries = first.decode(own_key, value).and_then(|row| {
+        let entry = |index: &&dyn AnyIndex| {
+            let mut bytes: Vec<u8> = row_key(index.info().name, &());
+            let (has_entry, own_key_at): (bool, usize) = (index.append_key(&*row, &mut bytes)?, bytes.len());
+            bytes.extend_from_slice(own_key);
+            Ok(has_entry.then_some(Entry { bytes, own_key_at }))
+        };
+        indexes.iter().map(entry).collect()
+    });
+    entries.map_err(|cause| StoreError::undecodable(table, cause))
+}
+
+impl View<'_> {
+    /// Returns whether another row has an entry with the same key in the index.
+    fn has_duplicate(&self, Entry { bytes, own_key_at }: &Entry) -> Result<bool, StoreError> {
+        let start: &[u8] = &bytes[..*own_key_at];
+        for other in self.raw_scan(start, Some(&after(start.to_vec())))? {
+            if other?.0 != *bytes {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Checks a row or an entry for a new build: its functions must not panic, and must give the stored
+    /// entries.
+    pub(super) fn check_entries(&self, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+        let mut rest: &[u8] = key;
+        let name: String = String::take_from(&mut rest).unwrap_or_default();
+        for index in self.schema.indexes().filter(|it| [it.info().name, it.info().table].contains(&&*name)) {
+            let (info, head) = (index.info(), self.catalog()?.indexes.get(index.info().name));
+            let entry_of = |key: &[u8], value: Option<&[u8]>| {
+                let derived = catch_unwind(AssertUnwindSafe(|| entries_of(&[index], key, value)));
+                let panicked = format!("the function of the index `{}` has panicked for a row", info.name);
+                Ok(derived.map_err(|_| StoreError::new(panicked))??.pop().flatten())
+            };
+            let fits: bool = if name == info.table {
+                let is_filled: bool =
+                    head.is_some_and(|it| it.below.as_ref().is_none_or(|below| key >= below));
+                match entry_of(key, Some(value))? {
+                    Some(entry) if is_filled => self.get_raw(&entry.bytes)?.is_some(),
+                    _ => true,
+                }
+            } else if head.is_some() {
+                let row: Vec<u8> =
+                    [&row_key(info.table, &()), index.key_of_row(rest).unwrap_or_default()].concat();
+                entry_of(&row, self.get_raw(&row)?.as_deref())?.is_some_and(|entry| entry.bytes == key)
+            } else {
+                true
+            };
+            if !fits {
+                return Err(StoreError::new(format!(
+                    "the function of the index `{}` gives other keys than the stored ones; restore it, and \
+                     add an index with a new name",
+                    info.name
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Transaction<'_> {
+    /// Writes or removes a row together with its entries, and returns whether it was there.
+    pub(super) fn set_row(
+        &mut self,
+        table: &str,
+        key: &[u8],
+        value: Option<Vec<u8>>,
+    ) -> Result<Result<bool, Duplicate>, StoreError> {
+        let mut indexes: Vec<&dyn AnyIndex> =
+            self.schema.indexes().filter(|it| it.info().table == table).collect();
+        if indexes.is_empty() {
+            return self.set(key, value).map(Ok);
+        }
+        let heads = &self.catalog()?.indexes;
+        indexes.retain(|index| heads.contains_key(index.info().name));
+        let old: Vec<Option<Entry>> = self.noted(entries_of(&indexes, key, self.get_raw(key)?.as_deref()))?;
+        let new: Vec<Option<Entry>> = self.noted(entries_of(&indexes, key, value.as_deref()))?;
+        let changes = || indexes.iter().zip(old.iter().zip(&new)).filter(|(_, (old, new))| old != new);
+        for (index, (_, new)) in changes().filter(|(index, _)| index.info().is_unique) {
+            if let Some(new) = new
+                && self.has_duplicate(new)?
+            {
+                return Ok(Err(Duplicate { index: index.info().name }));
+            }
+        }
+        for (index, (old, new)) in changes() {
+            if let Some(old) = old {
+                self.remove_entry(*index, old)?;
+            }
+            if let Some(new) = new {
+                self.set_derived(&new.bytes, Some(Vec::new()))?;
+            }
+        }
+        self.set(key, value).map(Ok)
+    }
+
+    fn remove_entry(&mut self, index: &dyn AnyIndex, entry: &Entry) -> Result<(), StoreError> {
+        let name: &str = index.info().name;
+        if self.set_derived(&entry.bytes, None)?
+            && self.catalog()?.indexes.get(name).is_some_and(|head| head.duplicates > 0)
+            && self.has_duplicate(entry)?
+        {
+            self.change_catalog(|it| it.indexes.get_mut(name).into_iter().for_each(|it| it.duplicates -= 1))?;
+        }
+        Ok(())
+    }
+
+    /// Adds the entry of an older row. Returns whether that is a new duplicate in a unique index.
+    pub(super) fn fill_entry(&mut self, index: &dyn AnyIndex, entry: &Entry) -> Result<bool, StoreError> {
+        let is_new: bool = !self.set_derived(&entry.bytes, Some(Vec::new()))?;
+        Ok(is_new && index.info().is_unique && self.has_duplicate(entry)?)
+    }
+}
