@@ -4,6 +4,7 @@
 #[cfg(feature = "axum")]
 mod axum_server;
 mod builder;
+mod call;
 mod callers;
 mod client;
 mod conversion;
@@ -16,6 +17,8 @@ mod form;
 mod handle;
 mod idempotency_key;
 mod initial_state;
+#[doc(hidden)]
+pub mod internal;
 mod kind;
 mod leading;
 mod logging;
@@ -73,6 +76,7 @@ pub use {
 };
 
 pub use self::{
+    call::Call,
     client::{Client, Producer, ShardClient, connect, connect_named, connect_sharded},
     conversion::Conversion,
     error::Error,

@@ -4,6 +4,7 @@ mod axum_bodies;
 mod batches;
 mod board;
 mod browser;
+mod calls;
 mod defaults;
 mod divergence;
 mod embedding;
