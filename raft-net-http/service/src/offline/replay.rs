@@ -14,7 +14,7 @@ use raft_actor::{
     ClusterId, GroupId, LogId, LogIndex, Membership, NodeId, StateMachineError,
     entry::{Entry, LogState, Payload, SnapshotMeta},
     internal::{
-        backups::{quoted, shown_time},
+        backups::{Files, quoted, shown_time},
         build_id,
         offline::{
             ReplayFailure, Replayed, Replayer, SKIPPED_LATER, Token, Tokens, contains_skipped, kept_snapshot,
@@ -69,7 +69,7 @@ pub(super) struct Options {
     #[arg(long, conflicts_with = "out")]
     new_version: bool,
     /// Print only the commands whose results differ from those in this output of an earlier replay, and fail
-    /// if there are any
+    /// if there are any. A store must also apply the log with the version of this build
     #[arg(long, value_name = "FILE", conflicts_with = "out")]
     against: Option<PathBuf>,
 }
@@ -101,14 +101,18 @@ pub(super) fn run(mut program: Program, options: &Options, out: &mut dyn Write) 
         options.against.as_deref().map(|it| Comparison::read(it, program.output_hash)).transpose()?;
     let lines = Lines { sorts: true, ..Lines::new(out, false) };
     let mut replay = Replay { options, form, version, output: None, lines, comparison, commands: 0, data };
-    let summary: String = match files {
-        Some(files) => replay.archive(files)?,
-        None => replay.directory(has_range)?,
-    };
-    match replay.comparison {
-        Some(comparison) => Ok(format!("{summary}\n{}", comparison.verdict()?)),
-        None => Ok(summary),
+    let summary: String = replay.source(files, has_range)?;
+    let Some(comparison) = replay.comparison else { return Ok(summary) };
+    let verdict: String = comparison.verdict()?;
+    // The log never reaches the code behind the new version, which may use an unlisted table.
+    if form == Form::Store && version > 1 && !options.new_version {
+        let (options, mut sink) = (&Options { new_version: true, ..options.clone() }, io::sink());
+        let (lines, data) = (Lines::new(&mut sink, false), replay.data);
+        Replay { options, form, version, output: None, lines, comparison: None, commands: 0, data }
+            .source(backup_files(&options.source)?, has_range)
+            .map_err(|error| format!("the results are the same, but in version {version}, {error}"))?;
     }
+    Ok(format!("{summary}\n{verdict}"))
 }
 
 fn check_backup(program: &mut Program, input: &Input) -> Result<()> {
@@ -154,6 +158,13 @@ struct Replay<'a> {
 }
 
 impl Replay<'_> {
+    fn source(&mut self, archive: Option<Files>, has_range: bool) -> Result<String> {
+        match archive {
+            Some(files) => self.archive(files),
+            None => self.directory(has_range),
+        }
+    }
+
     fn directory(&mut self, has_range: bool) -> Result<String> {
         let (form, options, groups) = (self.form, self.options, open_stopped(&self.options.source)?);
         if groups.iter().any(|it| it.group.is_some()) != (form == Form::Shards) {

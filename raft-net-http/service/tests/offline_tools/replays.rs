@@ -316,3 +316,42 @@ async fn a_rehearsal_shows_only_real_differences() {
     fs::write(&file, "").unwrap();
     assert_refused(old().run(&against), &["no command in common"]);
 }
+
+const NOTES: store::Table<u64, ()> = store::Table::new("notes");
+
+/// Version 2 writes a table.
+struct Notes<const VERSION: u32, const IS_LISTED: bool>;
+
+impl<const VERSION: u32, const IS_LISTED: bool> store::Store for Notes<VERSION, IS_LISTED> {
+    type Command = u64;
+    type Output = u32;
+    const TABLES: &[&dyn store::AnyTable] = if IS_LISTED { &[&NOTES] } else { &[] };
+    const VERSION: u32 = VERSION;
+
+    fn apply(
+        tables: &mut store::Transaction,
+        at: raft_service::Position,
+        id: u64,
+    ) -> store::StoreResult<u32> {
+        if at.version >= 2 {
+            tables.insert(NOTES, &id, &())?;
+        }
+        Ok(at.version)
+    }
+}
+
+#[tokio::test]
+async fn a_rehearsal_fails_at_a_table_that_the_new_version_has_not_listed() {
+    let (folder, old) = (Folder::new(), store::builder::<Notes<1, false>>);
+    let (data, file) = (folder.path("data"), folder.path("old.jsonl"));
+    let raft = folder.start(old(), "data", &[]).await;
+    raft.write(7).await.unwrap();
+    raft.node().shutdown().await;
+    drop(raft);
+    fs::write(&file, old().run(&["replay", &data]).unwrap()).unwrap();
+    let (against, mut out) = (["replay", &data, "--against", &file], Vec::new());
+    let summary = store::builder::<Notes<2, true>>().run_with(&against, &mut out).unwrap();
+    assert!(out.is_empty() && summary.contains("all 1 commands have the same results"), "{summary}");
+    let forgetful = store::builder::<Notes<2, false>>().run(&against);
+    assert_refused(forgetful, &["in version 2, the command at index", "the table `notes` is unknown"]);
+}
