@@ -1,14 +1,16 @@
 use raft_service::store::{self, AnyTable, Store, StoreResult, StoreService, Table, Transaction};
 use raft_service::{Error, Position, tokio, web};
 
-const MAP: Table<String, String> = Table::new("map");
+store::tables! {
+    const MAP: Table<String, String> = Table::new("map");
+}
 
 struct Map;
 
 impl Store for Map {
     type Command = (String, String);
     type Output = ();
-    const TABLES: &[&dyn AnyTable] = &[&MAP];
+    const TABLES: &[&dyn AnyTable] = TABLES;
 
     fn apply(tables: &mut Transaction, _: Position, (key, value): (String, String)) -> StoreResult<()> {
         tables.insert(MAP, &key, &value)

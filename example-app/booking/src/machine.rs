@@ -1,8 +1,6 @@
 //! The bookings, in the store. Their times are seconds since 1970, and `to` is exclusive.
 
 #[cfg(test)]
-mod next_release;
-#[cfg(test)]
 mod simulation;
 #[cfg(test)]
 mod tests;
@@ -10,32 +8,43 @@ mod tests;
 use std::time::Duration;
 
 use raft_service::{
-    ClusterTime, Position,
-    store::{AnyTable, FeedTable, OutboxTable, Store, StoreResult, Table, Transaction, View},
+    ClusterTime, Error, Position,
+    store::{
+        self, AnyTable, Cursor, FeedTable, Index, NotReady, OutboxTable, Sequence, Store, StoreResult, Table,
+        Transaction, View,
+    },
 };
 use serde::{Deserialize, Serialize};
 
 // ANCHOR: tables
-const BOOKINGS: Table<u64, Row> = Table::new("bookings");
-/// The end of each booking, by its room and its start.
-const BY_ROOM: Table<(String, u64), u64> = Table::new("by_room");
-const BY_CUSTOMER: Table<(String, u64), ()> = Table::new("by_customer");
-/// The deadline and the id of each unpaid booking.
-const EXPIRY: Table<(ClusterTime, u64), ()> = Table::new("expiry");
-const COUNTERS: Table<String, u64> = Table::new("counters");
-const CHANGES: FeedTable<Change> = FeedTable::new("changes", 10_000);
-const WEBHOOK: OutboxTable<Event> = OutboxTable::named("webhook", 100_000);
-// ANCHOR_END: tables
+store::tables! {
+    const BOOKINGS: Table<u64, Row> = Table::new("bookings").correctable();
+    /// The room, the start and the end.
+    const BY_ROOM: Index<u64, Row, (String, u64, u64)> = BOOKINGS
+        .index("rooms", |_, Row { booking, .. }| (booking.room.clone(), booking.from, booking.to))
+        .since(2);
+    const BY_CUSTOMER: Index<u64, Row, String> =
+        BOOKINGS.index("customers", |_, row| row.booking.customer.clone()).since(2);
+    /// The unpaid bookings.
+    const BY_DEADLINE: Index<u64, Row, ClusterTime> =
+        BOOKINGS.partial_index("deadlines", |_, row| row.expires).since(2);
+    const IDS: Sequence<String> = Sequence::in_row("counters", || "booking".to_owned());
+    const CHANGES: FeedTable<Change> = FeedTable::new("changes", 10_000);
+    const WEBHOOK: OutboxTable<Event> = OutboxTable::named("webhook", 100_000);
 
-/// The key of the last id in `COUNTERS`.
-const LAST_ID: &str = "booking";
+    // Version 1 has kept its indexes by hand. A new service needs none of these tables, and no `since`.
+    const OLD_BY_ROOM: Table<(String, u64), u64> = Table::new("by_room").until(3);
+    const OLD_BY_CUSTOMER: Table<(String, u64), ()> = Table::new("by_customer").until(3);
+    const OLD_EXPIRY: Table<(ClusterTime, u64), ()> = Table::new("expiry").until(3);
+}
+// ANCHOR_END: tables
 
 /// How many holds one call of `fire` ends. Commands wait for it.
 const EXPIRIES_MAX: usize = 250;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Booking {
-    pub(crate) id: u64,
+    id: u64,
     customer: String,
     room: String,
     from: u64,
@@ -70,6 +79,7 @@ pub(crate) enum Refusal {
     Taken,
     NotFound,
     TryLater,
+    NotReady,
 }
 
 /// The booking that a command has created, paid or cancelled.
@@ -97,53 +107,54 @@ pub(crate) struct Span {
     pub(crate) to: u64,
 }
 
+#[derive(Serialize)]
+pub(crate) struct Page {
+    items: Vec<Booking>,
+    /// The value of `after` for the next page, if there is one.
+    next: Option<Cursor>,
+}
+
 pub(crate) struct Rooms;
 
 impl Store for Rooms {
     // ANCHOR: store
     type Command = Command;
     type Output = Output;
-    const TABLES: &[&dyn AnyTable] =
-        &[&BOOKINGS, &BY_ROOM, &BY_CUSTOMER, &EXPIRY, &COUNTERS, &CHANGES, &WEBHOOK];
+    const TABLES: &[&dyn AnyTable] = TABLES;
+    const VERSION: u32 = 3;
 
     fn apply(tables: &mut Transaction, at: Position, command: Command) -> StoreResult<Output> {
         match command {
+            // A downgrade is still possible, and needs the old tables to match the rows.
+            _ if at.version < 2 => Ok(Err(Refusal::NotReady)),
             Command::Hold { customer, wanted } => hold(tables, at, customer, wanted),
             Command::Pay { customer, id } => match own_row(tables, at, &customer, id)? {
-                Some(row) => pay(tables, at, row),
+                Some(row) => pay(tables, at, id, row),
                 None => Ok(Err(Refusal::NotFound)),
             },
             Command::Cancel { customer, id } => match own_row(tables, at, &customer, id)? {
-                Some(row) => remove(tables, at, &row).map(|()| Ok(row.booking)),
+                Some(row) => remove(tables, at, id, &row).map(|()| Ok(row.booking)),
                 None => Ok(Err(Refusal::NotFound)),
             },
         }
     }
     // ANCHOR_END: store
 
-    // After this output, a retry with the same idempotency key runs the command again.
+    // After these outputs, a retry with the same idempotency key runs the command again.
     fn is_retryable(output: &Output) -> bool {
-        *output == Err(Refusal::TryLater)
-    }
-
-    // A restore forgets the latest bookings, but their customers and the webhook have seen those ids.
-    fn raise_counters(tables: &mut Transaction, floor: u64) -> StoreResult<()> {
-        let last = tables.get(COUNTERS, LAST_ID)?.unwrap_or(0);
-        tables.insert(COUNTERS, LAST_ID, &last.max(floor))
+        matches!(output, Err(Refusal::TryLater | Refusal::NotReady))
     }
 
     // ANCHOR: deadlines
     fn next_deadline(tables: &View) -> StoreResult<Option<ClusterTime>> {
-        Ok(tables.range(EXPIRY, ..)?.next().transpose()?.map(|((time, _), ())| time))
+        let Ok(unpaid) = tables.index(BY_DEADLINE)? else { return Ok(None) };
+        unpaid.keys()?.next().transpose()
     }
 
     fn fire(tables: &mut Transaction, at: Position) -> StoreResult<()> {
-        let due = tables.range(EXPIRY, ..=(at.time, u64::MAX))?.take(EXPIRIES_MAX);
-        for ((_, id), ()) in due.collect::<StoreResult<Vec<_>>>()? {
-            let row = indexed_row(tables, id)?;
-            remove(tables, at, &row)?;
-        }
-        Ok(())
+        let Ok(unpaid) = tables.index(BY_DEADLINE)? else { return Ok(()) };
+        let due = unpaid.range(..=at.time).page(None, EXPIRIES_MAX)?;
+        due.rows.iter().try_for_each(|(id, row)| remove(tables, at, *id, row))
     }
     // ANCHOR_END: deadlines
 }
@@ -151,26 +162,23 @@ impl Store for Rooms {
 fn hold(tables: &mut Transaction, at: Position, customer: String, wanted: NewBooking) -> StoreResult<Output> {
     let NewBooking { room, from, to, hold_seconds } = wanted;
     // An expired hold blocks its room until `fire` removes it, so no two rows ever overlap.
-    if !busy(tables, &room, Span { from, to }, 1)?.is_empty() {
-        return Ok(Err(Refusal::Taken));
-    }
-    let id = tables.get(COUNTERS, LAST_ID)?.unwrap_or(0) + 1;
-    let expires = at.time.after(Duration::from_secs(hold_seconds));
-    let booking = Booking { id, customer: customer.clone(), room: room.clone(), from, to, paid: false };
-    let row = Row { booking, expires: Some(expires) };
-    tables.insert(COUNTERS, LAST_ID, &id)?;
     // ANCHOR: hold
+    match busy(tables, &room, Span { from, to }, 1)? {
+        Err(NotReady { .. }) => return Ok(Err(Refusal::NotReady)),
+        Ok(spans) if !spans.is_empty() => return Ok(Err(Refusal::Taken)),
+        Ok(_) => {}
+    }
+    let id = tables.next_id(IDS)?;
+    let booking = Booking { id, customer, room: room.clone(), from, to, paid: false };
+    let row = Row { booking, expires: Some(at.time.after(Duration::from_secs(hold_seconds))) };
     tables.insert(BOOKINGS, &id, &row)?;
-    tables.insert(BY_ROOM, &(room.clone(), from), &to)?;
-    tables.insert(BY_CUSTOMER, &(customer, id), &())?;
-    tables.insert(EXPIRY, &(expires, id), &())?;
     tables.publish(CHANGES, at, &Change { room, from, to, busy: true })?;
     // ANCHOR_END: hold
     Ok(Ok(row.booking))
 }
 
-fn pay(tables: &mut Transaction, at: Position, mut row: Row) -> StoreResult<Output> {
-    if let Some(expires) = row.expires.take() {
+fn pay(tables: &mut Transaction, at: Position, id: u64, mut row: Row) -> StoreResult<Output> {
+    if row.expires.take().is_some() {
         row.booking.paid = true;
         // ANCHOR: enqueue
         // The event comes first, so that a full outbox leaves the tables unchanged.
@@ -178,20 +186,15 @@ fn pay(tables: &mut Transaction, at: Position, mut row: Row) -> StoreResult<Outp
             return Ok(Err(Refusal::TryLater));
         }
         // ANCHOR_END: enqueue
-        tables.remove(EXPIRY, &(expires, row.booking.id))?;
-        tables.insert(BOOKINGS, &row.booking.id, &row)?;
+        tables.insert(BOOKINGS, &id, &row)?;
     }
     Ok(Ok(row.booking))
 }
 
-fn remove(tables: &mut Transaction, at: Position, row: &Row) -> StoreResult<()> {
-    let Booking { id, customer, room, from, to, .. } = row.booking.clone();
+/// `id` is the row's key. After an operator's correction, the booking in it can have another one.
+fn remove(tables: &mut Transaction, at: Position, id: u64, row: &Row) -> StoreResult<()> {
+    let Booking { room, from, to, .. } = row.booking.clone();
     tables.remove(BOOKINGS, &id)?;
-    tables.remove(BY_ROOM, &(room.clone(), from))?;
-    tables.remove(BY_CUSTOMER, &(customer, id))?;
-    if let Some(expires) = row.expires {
-        tables.remove(EXPIRY, &(expires, id))?;
-    }
     tables.publish(CHANGES, at, &Change { room, from, to, busy: false }).map(drop)
 }
 
@@ -201,35 +204,41 @@ fn own_row(tables: &View, at: Position, customer: &str, id: u64) -> StoreResult<
     Ok(row.filter(|row| row.expires.is_none_or(|expires| expires > at.time)))
 }
 
-fn indexed_row(tables: &View, id: u64) -> StoreResult<Row> {
-    Ok(tables.get(BOOKINGS, &id)?.expect("each entry of an index has its row"))
-}
-
 /// Returns the last `limit` bookings of a room that overlap `window`, the earliest first.
-pub(crate) fn busy(tables: &View, room: &str, window: Span, limit: usize) -> StoreResult<Vec<Span>> {
+pub(crate) fn busy(
+    tables: &View,
+    room: &str,
+    window: Span,
+    limit: usize,
+) -> StoreResult<Result<Vec<Span>, NotReady>> {
+    let by_room = match tables.index(BY_ROOM)? {
+        Ok(by_room) => by_room,
+        Err(not_ready) => return Ok(Err(not_ready)),
+    };
     let mut spans = Vec::new();
-    for row in tables.range(BY_ROOM, (room.to_owned(), 0)..(room.to_owned(), window.to))?.rev().take(limit) {
-        let ((_, from), to) = row?;
+    for key in by_room.prefix(room).range(..window.to).rev().keys()?.take(limit) {
+        let (_, from, to) = key?;
         if to <= window.from {
             break;
         }
         spans.push(Span { from, to });
     }
     spans.reverse();
-    Ok(spans)
+    Ok(Ok(spans))
 }
 
-/// Returns the first `limit` bookings of a customer whose id is above `after`.
+/// Returns a customer's next `limit` bookings, in the order of their ids.
+// ANCHOR: page
 pub(crate) fn bookings_of(
     tables: &View,
     customer: &str,
-    after: u64,
+    after: Option<Cursor>,
     limit: usize,
-) -> StoreResult<Vec<Booking>> {
-    let keys = (customer.to_owned(), after.saturating_add(1))..=(customer.to_owned(), u64::MAX);
-    let entries = tables.range(BY_CUSTOMER, keys)?.take(limit);
-    entries.map(|entry| Ok(indexed_row(tables, entry?.0.1)?.booking)).collect()
+) -> Result<Page, Error> {
+    let page = tables.index(BY_CUSTOMER)??.prefix(customer).page(after, limit)?;
+    Ok(Page { items: page.rows.into_iter().map(|(_, row)| row.booking).collect(), next: page.next })
 }
+// ANCHOR_END: page
 
 pub(crate) fn last_change(tables: &View) -> StoreResult<u64> {
     tables.last_event_number(CHANGES)

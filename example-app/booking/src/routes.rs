@@ -14,7 +14,7 @@ use raft_service::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::machine::{self, Booking, Change, Command, NewBooking, Refusal, Rooms, Span};
+use crate::machine::{self, Booking, Change, Command, NewBooking, Page, Refusal, Rooms, Span};
 
 type Raft = StoreService<Rooms>;
 
@@ -54,6 +54,7 @@ impl From<Refusal> for Error {
             Refusal::Taken => Error::new(ErrorKind::Conflict, "the room is taken at that time"),
             Refusal::NotFound => Error::new(ErrorKind::NotFound, "you have no such booking"),
             Refusal::TryLater => Error::new(ErrorKind::Unavailable, "too many confirmations are waiting"),
+            Refusal::NotReady => Error::new(ErrorKind::Unavailable, "the indexes are not ready"),
         }
     }
 }
@@ -92,15 +93,8 @@ async fn cancel(
 
 #[derive(Deserialize)]
 struct Paging {
-    after: Option<u64>,
+    after: Option<String>,
     limit: Option<usize>,
-}
-
-#[derive(Serialize)]
-struct Page {
-    items: Vec<Booking>,
-    /// The value of `after` for the next page, if this one is full.
-    next: Option<u64>,
 }
 
 async fn mine(
@@ -108,12 +102,13 @@ async fn mine(
     Caller(user): Caller<String>,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page>, Error> {
-    let (after, limit) = (paging.after.unwrap_or(0), paging.limit.unwrap_or(20));
+    let limit = paging.limit.unwrap_or(20);
     require((1..=100).contains(&limit), "`limit` must be 1 to 100")?;
     // ANCHOR: read
-    let items = raft.read(move |tables| machine::bookings_of(tables, &user, after, limit)).await??;
+    let after = paging.after.as_deref().map(str::parse).transpose()?;
+    let page = raft.read(move |tables| machine::bookings_of(tables, &user, after, limit)).await??;
     // ANCHOR_END: read
-    Ok(Json(Page { next: items.get(limit - 1).map(|last| last.id), items }))
+    Ok(Json(page))
 }
 
 #[derive(Serialize)]
@@ -131,7 +126,7 @@ async fn availability(
     check_room(&room)?;
     require(window.from < window.to, "`from` must be before `to`")?;
     let read = raft.read(move |tables| {
-        let busy = machine::busy(tables, &room, window, SPANS_MAX + 1)?;
+        let busy = machine::busy(tables, &room, window, SPANS_MAX + 1)??;
         require(busy.len() <= SPANS_MAX, "this time has too many bookings; ask for a shorter one")?;
         Ok(Json(Availability { busy, position: machine::last_change(tables)?.to_string() }))
     });

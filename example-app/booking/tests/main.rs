@@ -1,26 +1,39 @@
 //! Tests the API on real processes.
 
+mod changeover;
 mod guide;
 
 use std::{io::Write, net::TcpStream, process::Command, time::Duration};
 
 use raft_harness::{
     Processes,
-    http::{read_until, send},
+    http::{read_until, try_send},
     wait_for, wait_until,
 };
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
+fn booking() -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_booking"));
+    command.arg("--webhook=stderr");
+    command
+}
+
+fn spawn(nodes: &mut Processes, node: usize, mut command: Command) {
+    command.args(["--api-users=ada=ada-token,bob=bob-token", "--insecure"]);
+    let flags = nodes.node_flags(node, nodes.nodes().count());
+    command.args(flags.into_iter().filter(|flag| flag != "--join=false"));
+    nodes.spawn(node, command).unwrap();
+}
+
 fn start(count: usize) -> Processes {
+    start_with(count, booking)
+}
+
+fn start_with(count: usize, program: impl Fn() -> Command) -> Processes {
     let mut nodes = Processes::new(count);
-    for node in nodes.nodes() {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_booking"));
-        command.args(["--api-users=ada=ada-token,bob=bob-token", "--webhook=stderr", "--insecure"]);
-        command.args(nodes.node_flags(node, count).into_iter().filter(|flag| flag != "--join=false"));
-        nodes.spawn(node, command).unwrap();
-    }
+    nodes.nodes().for_each(|node| spawn(&mut nodes, node, program()));
     for address in nodes.addresses() {
         wait_until(TIMEOUT, "an open port", || TcpStream::connect(&address).is_ok());
     }
@@ -28,14 +41,21 @@ fn start(count: usize) -> Processes {
     nodes
 }
 
-/// Returns the status and the body. Like a client, it retries while the cluster is unavailable.
-fn call(address: &str, request: &str, headers: &str, body: &str) -> (u16, Value) {
+/// Returns the status and the body, unless the node is down.
+fn call_once(address: &str, request: &str, headers: &str, body: &str) -> Option<(u16, Value)> {
     let headers = format!("host: localhost\r\ncontent-type: application/json\r\n{headers}");
-    wait_for(TIMEOUT, request, || {
-        let response = send(address, request, &headers, body);
-        let (status, body) = (response[9..12].parse().unwrap(), response.split_once("\r\n\r\n").unwrap().1);
-        (!matches!(status, 503 | 504)).then(|| (status, serde_json::from_str(body).unwrap_or(json!(body))))
-    })
+    let response = try_send(address, request, &headers, body).ok()?;
+    let (status, body) = (response.get(9..12)?.parse().unwrap(), response.split_once("\r\n\r\n")?.1);
+    Some((status, serde_json::from_str(body).unwrap_or(json!(body))))
+}
+
+fn is_final((status, _): &(u16, Value)) -> bool {
+    !matches!(status, 429 | 503 | 504)
+}
+
+/// Like a client, it retries while the cluster is unavailable.
+fn call(address: &str, request: &str, headers: &str, body: &str) -> (u16, Value) {
+    wait_for(TIMEOUT, request, || call_once(address, request, headers, body).filter(is_final))
 }
 
 fn headers(user: &str, key: &str) -> String {
@@ -74,9 +94,13 @@ fn a_booking_and_its_key_survive_the_loss_of_the_leader() {
     let (status, paid) = call(survivor, "POST /bookings/2/payment", &headers("ada", "third"), "");
     assert_eq!((status, &paid["paid"]), (200, &json!(true)));
     wait_until(TIMEOUT, "the confirmation", || nodes.logs().contains(r#"{"type":"confirmed","id":2,"#));
-    assert_eq!(read(survivor, "ada", "/me/bookings?limit=1").1, json!({"items": [first], "next": 1}));
-    assert_eq!(read(survivor, "ada", "/me/bookings?after=1").1, json!({"items": [paid], "next": null}));
-    assert_eq!(read(survivor, "bob", "/me/bookings").1, json!({"items": [], "next": null}));
+    let page = read(survivor, "ada", "/me/bookings?limit=1").1;
+    assert_eq!(page["items"], json!([first]));
+    let next = format!("/me/bookings?limit=1&after={}", page["next"].as_str().unwrap());
+    assert_eq!(read(survivor, "ada", &next).1, json!({"items": [paid], "next": null}));
+    for path in ["/me/bookings", &next] {
+        assert_eq!(read(survivor, "bob", path).1, json!({"items": [], "next": null}));
+    }
 }
 
 #[test]
@@ -119,8 +143,6 @@ fn a_request_needs_a_login_a_key_and_valid_input() {
     for path in ["/me/bookings?limit=0", "/me/bookings?limit=101", "/rooms/a/availability?from=1&to=1"] {
         assert_eq!(read(address, "ada", path).0, 400, "{path}");
     }
-    let last = format!("/me/bookings?after={}", u64::MAX);
-    for path in ["/me/bookings", &last] {
-        assert_eq!(read(address, "ada", path), (200, json!({"items": [], "next": null})));
-    }
+    assert_eq!(read(address, "ada", "/me/bookings?after=1").0, 400);
+    assert_eq!(read(address, "ada", "/me/bookings"), (200, json!({"items": [], "next": null})));
 }

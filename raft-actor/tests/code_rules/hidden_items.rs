@@ -8,6 +8,7 @@ const RELEASED: &[&str] = &[
     "pub mod mixed;",
     // An exported macro is always in the root of its crate.
     "macro_rules! __store_newtype_key {",
+    "macro_rules! __store_tables {",
     // A wrapper that forwards every item of a public trait names them.
     "pub use serde_machine::Codec;",
     "pub use nodes::Nodes;",

@@ -20,12 +20,15 @@ pub fn agent(timeout: Duration) -> ureq::Agent {
 ///
 /// Each line of `headers` ends with CRLF. This function adds no `host` header.
 pub fn send(address: impl ToSocketAddrs, request: &str, headers: &str, body: &str) -> String {
-    let mut stream = TcpStream::connect(address).expect("the server listens");
-    stream.set_read_timeout(Some(TIMEOUT)).expect("the socket has this option");
-    write(&mut stream, request, &format!("{headers}connection: close\r\n"), body).expect("the server reads");
-    let mut response = String::new();
-    stream.read_to_string(&mut response).expect("the server responds with text");
-    response
+    try_send(address, request, headers, body).expect("the server responds with text")
+}
+
+/// Does the same as [`send`] for a server that may be down.
+pub fn try_send(address: impl ToSocketAddrs, request: &str, headers: &str, body: &str) -> io::Result<String> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    write(&mut stream, request, &format!("{headers}connection: close\r\n"), body)?;
+    io::read_to_string(stream)
 }
 
 fn write(stream: &mut TcpStream, request: &str, headers: &str, body: &str) -> io::Result<()> {

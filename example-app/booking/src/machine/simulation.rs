@@ -3,20 +3,17 @@
 use raft_actor_testkit::{Chance, Operation, Workload, seeds};
 use raft_service::store::{self, Standalone, StoreResult, View};
 
-use super::{BOOKINGS, BY_CUSTOMER, BY_ROOM, Booking, Command, EXPIRY, NewBooking, Rooms, bookings_of};
+use super::{BOOKINGS, Booking, Command, NewBooking, Rooms, bookings_of};
 
-/// No two bookings overlap, and the indexes have one entry per row.
+/// No two bookings overlap.
 pub(super) fn check_invariant(tables: &View) -> StoreResult<()> {
     let all: Vec<Booking> =
-        tables.range(BOOKINGS, ..)?.map(|row| Ok(row?.1.booking)).collect::<StoreResult<_>>()?;
+        tables.scan(BOOKINGS).rows()?.map(|row| Ok(row?.1.booking)).collect::<StoreResult<_>>()?;
     for (index, a) in all.iter().enumerate() {
         for b in &all[..index] {
             assert!(a.room != b.room || a.to <= b.from || b.to <= a.from, "{a:?} overlaps {b:?}");
         }
     }
-    assert_eq!(tables.range(BY_ROOM, ..)?.count(), all.len());
-    assert_eq!(tables.range(BY_CUSTOMER, ..)?.count(), all.len());
-    assert_eq!(tables.range(EXPIRY, ..)?.count(), all.iter().filter(|it| !it.paid).count());
     Ok(())
 }
 
@@ -25,7 +22,7 @@ struct Customers;
 impl Workload for Customers {
     type Machine = Standalone<Rooms>;
     type Query = String;
-    type Answer = Vec<Booking>;
+    type Answer = Option<Vec<Booking>>;
 
     fn machine(&self) -> Standalone<Rooms> {
         Standalone::new()
@@ -45,9 +42,10 @@ impl Workload for Customers {
         })
     }
 
-    fn read(store: &Standalone<Rooms>, customer: &String) -> Vec<Booking> {
+    fn read(store: &Standalone<Rooms>, customer: &String) -> Option<Vec<Booking>> {
         check_invariant(&store.view()).unwrap();
-        bookings_of(&store.view(), customer, 0, 100).unwrap()
+        // The index is not ready until its version is in force.
+        bookings_of(&store.view(), customer, None, 100).ok().map(|page| page.items)
     }
 }
 

@@ -11,16 +11,16 @@ use super::{
 };
 
 /// Holds the room `a` for ten seconds.
-pub(super) fn hold(customer: &str, from: u64, to: u64) -> Command {
+fn hold(customer: &str, from: u64, to: u64) -> Command {
     let wanted = NewBooking { room: "a".into(), from, to, hold_seconds: 10 };
     Command::Hold { customer: customer.into(), wanted }
 }
 
-pub(super) fn pay(customer: &str, id: u64) -> Command {
+fn pay(customer: &str, id: u64) -> Command {
     Command::Pay { customer: customer.into(), id }
 }
 
-pub(super) fn cancel(customer: &str, id: u64) -> Command {
+fn cancel(customer: &str, id: u64) -> Command {
     Command::Cancel { customer: customer.into(), id }
 }
 
@@ -38,7 +38,7 @@ fn bookings_may_touch_but_not_overlap() {
     }
     assert_eq!(apply(&mut store, 0, hold("bob", 5, 10)), Ok(2));
     assert_eq!(apply(&mut store, 0, hold("bob", 20, 25)), Ok(3));
-    let spans = busy(&store.view(), "a", Span { from: 10, to: 21 }, 9).unwrap();
+    let spans = busy(&store.view(), "a", Span { from: 10, to: 21 }, 9).unwrap().unwrap();
     assert_eq!(spans, [Span { from: 10, to: 20 }, Span { from: 20, to: 25 }]);
 }
 
@@ -78,7 +78,7 @@ fn an_expired_hold_cannot_be_paid_during_a_backlog() {
         assert_eq!(apply(&mut store, 0, hold("ada", id, id + 1)), Ok(id));
     }
     assert_eq!(apply(&mut store, 10, pay("ada", last)), Err(Refusal::NotFound));
-    assert_eq!(store.view().range(BOOKINGS, ..).unwrap().count(), 1, "it waits for the next `fire`");
+    assert_eq!(store.view().scan(BOOKINGS).keys().unwrap().count(), 1, "it waits for the next `fire`");
     assert_eq!(apply(&mut store, 10, hold("bob", last, last + 1)), Ok(last + 1));
     check_invariant(&store.view()).unwrap();
 }

@@ -105,6 +105,8 @@ impl Bookings {
     fn measure_ours(&self, program: Program) -> Result<Figures> {
         let cluster = Cluster::started(&program, "")?;
         cluster.retry(|| cluster.http(1).post_json("/raft/v1/init", &json!({})))?;
+        // The indexes begin with their version, just after the creation.
+        cluster.retry(|| cluster.http(1).get("/rooms/a/availability?from=0&to=1"))?;
         let (url, mut figures) =
             (|| cluster.leader().map(|leader| cluster.http(leader).url("/")), Figures::new());
         self.fill(&url()?)?;

@@ -97,7 +97,7 @@ struct Booking {
 #[derive(Serialize)]
 struct Page {
     items: Vec<Booking>,
-    next: Option<i64>,
+    next: Option<String>,
 }
 
 async fn mine(
@@ -110,9 +110,11 @@ async fn mine(
     // With the limit as a parameter, PostgreSQL can plan each execution again.
     let text = format!(
         "SELECT id, room, starts, ends, paid FROM bookings
-         WHERE customer = $1 AND id > $2 ORDER BY id LIMIT {limit}"
+         WHERE customer = $1 AND id > $2 ORDER BY id LIMIT {}",
+        limit + 1
     );
-    let items = Vec::from_iter(app.query(&text, &[user, &after]).await?.iter().map(|row| Booking {
+    let rows = app.query(&text, &[user, &after]).await?;
+    let items = Vec::from_iter(rows.iter().take(limit as usize).map(|row| Booking {
         id: row.get(0),
         customer: user.clone(),
         room: row.get(1),
@@ -120,7 +122,8 @@ async fn mine(
         to: row.get(3),
         paid: row.get(4),
     }));
-    Ok(Json(Page { next: items.get(limit as usize - 1).map(|last| last.id), items }))
+    let next = items.last().filter(|_| rows.len() > items.len()).map(|last| last.id.to_string());
+    Ok(Json(Page { items, next }))
 }
 
 #[tokio::main]

@@ -1,0 +1,73 @@
+//! Starts a node of an earlier release, with only the routes that write. `BOOKING_VERSION` is 1 or 2.
+
+#[expect(dead_code, reason = "no route reads")]
+mod by_hand;
+#[path = "../../src"]
+mod current {
+    #[expect(dead_code, reason = "no route reads")]
+    pub(crate) mod machine;
+}
+#[path = "../../../template/src/login.rs"]
+mod login;
+
+use std::{env, process::ExitCode};
+
+use raft_service::{
+    Caller, Error, ErrorKind, IdempotencyKey, StrictJson,
+    axum::{
+        Json, Router,
+        extract::{Path, State},
+        http::StatusCode,
+        routing::{delete, get, post},
+    },
+    store::{self, Store, StoreService},
+    tokio,
+};
+
+use crate::by_hand::{Command, Output, Refusal, Rooms, both};
+
+#[tokio::main]
+async fn main() -> ExitCode {
+    match env::var("BOOKING_VERSION").as_deref() {
+        Ok("1") => serve::<Rooms>().await,
+        Ok("2") => serve::<both::Both>().await,
+        _ => panic!("set BOOKING_VERSION to 1 or 2"),
+    }
+}
+
+impl From<Refusal> for Error {
+    fn from(refusal: Refusal) -> Error {
+        match refusal {
+            Refusal::Taken => Error::new(ErrorKind::Conflict, "the room is taken at that time"),
+            Refusal::NotFound => Error::new(ErrorKind::NotFound, "you have no such booking"),
+            Refusal::TryLater => Error::new(ErrorKind::Unavailable, "too many confirmations are waiting"),
+        }
+    }
+}
+
+async fn serve<S: Store<Command = Command, Output = Output>>() -> ExitCode {
+    type Raft<S> = State<StoreService<S>>;
+    let hold =
+        async |raft: Raft<S>, Caller(user): Caller<String>, key: IdempotencyKey, StrictJson(wanted)| {
+            let booking =
+                raft.write_once(key, &user, Command::Hold { customer: user.clone(), wanted }).await??;
+            Ok::<_, Error>((StatusCode::CREATED, Json(booking)))
+        };
+    let pay = async |raft: Raft<S>, Caller(user): Caller<String>, key: IdempotencyKey, Path(id)| {
+        Ok::<_, Error>(Json(raft.write_once(key, &user, Command::Pay { customer: user.clone(), id }).await??))
+    };
+    let cancel = async |raft: Raft<S>, Caller(user): Caller<String>, key: IdempotencyKey, Path(id)| {
+        raft.write_once(key, &user, Command::Cancel { customer: user.clone(), id }).await??;
+        Ok::<_, Error>(StatusCode::NO_CONTENT)
+    };
+    let is_ready = async |raft: Raft<S>| Ok::<_, Error>(Json(raft.read(both::is_ready).await??));
+    let (builder, login) = store::builder::<S>().read_settings(login::SETTINGS, login::read);
+    let raft = builder.start_or_exit().await;
+    let router = Router::new()
+        .route("/bookings", post(hold))
+        .route("/bookings/{id}", delete(cancel))
+        .route("/bookings/{id}/payment", post(pay))
+        .route("/is-ready", get(is_ready))
+        .with_state(raft.clone());
+    raft.with_login(login).serve_axum(router).await
+}
