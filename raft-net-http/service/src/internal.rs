@@ -1,3 +1,26 @@
 //! What the macros of this crate need. Any release can change it.
 
-pub use crate::call::Applied;
+/// What `apply` returns: the outputs `O` themselves, or a `Result` of them.
+pub trait Applied<O> {
+    /// The same for the output of one command.
+    type Of<T>;
+
+    /// Puts that output into its variant.
+    fn wrap<T>(variant: fn(T) -> O, own: Self::Of<T>) -> Self;
+}
+
+impl<O> Applied<O> for O {
+    type Of<T> = T;
+
+    fn wrap<T>(variant: fn(T) -> O, own: T) -> O {
+        variant(own)
+    }
+}
+
+impl<O, E> Applied<O> for Result<O, E> {
+    type Of<T> = Result<T, E>;
+
+    fn wrap<T>(variant: fn(T) -> O, own: Result<T, E>) -> Result<O, E> {
+        own.map(variant)
+    }
+}
