@@ -16,8 +16,8 @@ use raft_service::{
 };
 use serde::{Deserialize, Serialize};
 
-// ANCHOR: tables
 store::tables! {
+    // ANCHOR: tables
     const BOOKINGS: Table<u64, Row> = Table::new("bookings").correctable();
     /// The room, the start and the end.
     const BY_ROOM: Index<u64, Row, (String, u64, u64)> = BOOKINGS
@@ -31,13 +31,15 @@ store::tables! {
     const IDS: Sequence<String> = Sequence::in_row("counters", || "booking".to_owned());
     const CHANGES: FeedTable<Change> = FeedTable::new("changes", 10_000);
     const WEBHOOK: OutboxTable<Event> = OutboxTable::named("webhook", 100_000);
+    // ANCHOR_END: tables
 
     // Version 1 has kept its indexes by hand. A new service needs none of these tables, and no `since`.
+    // ANCHOR: dropped
     const OLD_BY_ROOM: Table<(String, u64), u64> = Table::new("by_room").until(3);
     const OLD_BY_CUSTOMER: Table<(String, u64), ()> = Table::new("by_customer").until(3);
     const OLD_EXPIRY: Table<(ClusterTime, u64), ()> = Table::new("expiry").until(3);
+    // ANCHOR_END: dropped
 }
-// ANCHOR_END: tables
 
 /// How many holds one call of `fire` ends. Commands wait for it.
 const EXPIRIES_MAX: usize = 250;
@@ -122,6 +124,7 @@ impl Store for Rooms {
     type Output = Output;
     const TABLES: &[&dyn AnyTable] = TABLES;
     const VERSION: u32 = 3;
+    // ANCHOR_END: store
 
     fn apply(tables: &mut Transaction, at: Position, command: Command) -> StoreResult<Output> {
         match command {
@@ -138,7 +141,6 @@ impl Store for Rooms {
             },
         }
     }
-    // ANCHOR_END: store
 
     // After these outputs, a retry with the same idempotency key runs the command again.
     fn is_retryable(output: &Output) -> bool {
@@ -162,12 +164,12 @@ impl Store for Rooms {
 fn hold(tables: &mut Transaction, at: Position, customer: String, wanted: NewBooking) -> StoreResult<Output> {
     let NewBooking { room, from, to, hold_seconds } = wanted;
     // An expired hold blocks its room until `fire` removes it, so no two rows ever overlap.
-    // ANCHOR: hold
     match busy(tables, &room, Span { from, to }, 1)? {
         Err(NotReady { .. }) => return Ok(Err(Refusal::NotReady)),
         Ok(spans) if !spans.is_empty() => return Ok(Err(Refusal::Taken)),
         Ok(_) => {}
     }
+    // ANCHOR: hold
     let id = tables.next_id(IDS)?;
     let booking = Booking { id, customer, room: room.clone(), from, to, paid: false };
     let row = Row { booking, expires: Some(at.time.after(Duration::from_secs(hold_seconds))) };
@@ -228,17 +230,17 @@ pub(crate) fn busy(
 }
 
 /// Returns a customer's next `limit` bookings, in the order of their ids.
-// ANCHOR: page
 pub(crate) fn bookings_of(
     tables: &View,
     customer: &str,
     after: Option<Cursor>,
     limit: usize,
 ) -> Result<Page, Error> {
+    // ANCHOR: page
     let page = tables.index(BY_CUSTOMER)??.prefix(customer).page(after, limit)?;
     Ok(Page { items: page.rows.into_iter().map(|(_, row)| row.booking).collect(), next: page.next })
+    // ANCHOR_END: page
 }
-// ANCHOR_END: page
 
 pub(crate) fn last_change(tables: &View) -> StoreResult<u64> {
     tables.last_event_number(CHANGES)
