@@ -25,6 +25,8 @@ fn needed(route: &str) -> Role {
         "/raft/v1/purge",
         "/raft/v1/outboxes/events",
         "/raft/v1/outboxes/skip",
+        "/raft/v1/tables/rows",
+        "/raft/v1/tables/correct",
         "/raft/v1/compare",
         "/raft/v1/shards",
         "/raft/v1/shards/give-up",

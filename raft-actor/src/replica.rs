@@ -141,11 +141,16 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
         has_receipts: true,
         has_rows: S::INFO.has_rows,
         outbox_names: S::INFO.outbox_names,
+        check_correction: S::INFO.check_correction,
         application_part: |command| {
+            if wire::is_correction(command) {
+                return Some(command);
+            }
             let (head, command) = SessionCommand::take(command, S::INFO.outbox_names).ok()?;
             head.command().and((S::INFO.application_part)(command))
         },
         is_built_in: wire::is_built_in,
+        is_correction: wire::is_correction,
         ..MachineInfo::DEFAULT
     };
 
@@ -196,7 +201,7 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
     }
 
     fn since(command: &Self::Command) -> u32 {
-        command.command().map_or(1, S::since)
+        command.command().map_or_else(|| command.correction().map_or(1, |it| it.version), S::since)
     }
 
     /// Encodes the part that concerns sessions with postcard, followed by the command as the wrapped state
@@ -208,6 +213,7 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
 
     fn decode_command(bytes: &Bytes) -> Result<Self::Command, StateMachineError> {
         let (head, command) = SessionCommand::take(bytes, S::INFO.outbox_names)?;
+        head.correction().map(S::INFO.check_correction).transpose()?;
         head.try_map(|()| S::decode_command(&bytes.slice_ref(command)))
     }
 

@@ -31,6 +31,7 @@ pub(crate) mod own_snapshots;
 pub(crate) mod records;
 pub(crate) mod result;
 mod serde_machine;
+pub(crate) mod tables;
 
 pub(crate) use allowance::Allowance;
 pub(crate) use backend::{
@@ -59,6 +60,7 @@ pub use records::{RecordChange, Records};
 #[doc(hidden)]
 pub use serde_machine::Codec;
 pub use serde_machine::SerdeMachine;
+pub(crate) use tables::{ApplyCorrection, Corrected, Correction, TableInfo};
 
 /// Where an entry is in the log. It is the same on every node, so the result of a command may depend on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -10,7 +10,7 @@ pub use crate::{
         requests::Conversion,
         uploads::{Upload, Uploads},
     },
-    auth::logged_in::LoggedIn,
+    auth::{caller::operator_of, logged_in::LoggedIn},
     backups::{fetch::backup_files, init::InitSettings},
     common::{
         body_hash::BodyHash,

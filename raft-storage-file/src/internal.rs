@@ -4,6 +4,7 @@ use std::{path::Path, sync::Arc};
 
 #[cfg(feature = "store")]
 pub use crate::store::{
+    browse::{SelectError, Selected, Selection},
     dump::{Dump, Importer, Item, TableTypes},
     opening::Place,
 };

@@ -3,8 +3,10 @@
 //! Applications use it as `raft_service::store`, which also starts the service. The book's guide *Keep the
 //! state in a database* has a complete program.
 
+pub(crate) mod browse;
 mod capacities;
 mod catalog;
+mod correction;
 mod cursor;
 mod database;
 mod directory;
@@ -17,6 +19,7 @@ mod health;
 mod index;
 mod key;
 mod key_shapes;
+mod key_words;
 mod lease;
 #[cfg(all(test, feature = "testkit"))]
 mod lease_tests;

@@ -1,4 +1,4 @@
-//! Submits the commands of the framework: writes with an idempotency key, and acknowledgements.
+//! Submits the commands of the framework: writes with an idempotency key, acknowledgements and corrections.
 
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -12,8 +12,12 @@ use crate::{
         outcome::Outcome,
     },
     sessions::Sessions,
-    state_machine::{BatchStateMachine, StateMachineError, encode_checked},
+    state_machine::{BatchStateMachine, Corrected, Correction, StateMachineError, encode_checked},
+    types::LogIndex,
 };
+
+const AWAITS_UPGRADE: &str = "corrections are refused until every member has reported release 0.2.0 or a \
+                              later one; finish the upgrade";
 
 impl<S: BatchStateMachine> Node<Sessions<S>> {
     /// Does the same as [`Node::deliver`] for one of the state's [`OUTBOXES`](crate::StateMachine::OUTBOXES).
@@ -74,5 +78,19 @@ impl<S: BatchStateMachine> Node<Sessions<S>> {
             key.forget(&self.0.runtime, send).await;
         }
         Ok(output.inspect_err(|refusal| self.0.note_refusal(&refusal.error)))
+    }
+
+    /// Submits an operator's correction, and returns its entry. This is public only for `raft-service`.
+    #[doc(hidden)]
+    pub async fn correct(&self, correction: Correction) -> Result<(LogIndex, Corrected), WriteError> {
+        (S::INFO.check_correction)(&correction)
+            .map_err(|it| WriteError::Rejected { reason: it.to_string() })?;
+        // Screening passes over a silent member of release 0.1.6, which could then not follow the log.
+        if !self.membership().await.is_upgraded() {
+            return Err(WriteError::Unreachable { reason: AWAITS_UPGRADE.to_owned() });
+        }
+        let (since, command) = (correction.version, BuiltIn::Correct(Box::new(correction)));
+        let (id, reply) = self.submit_decodable(since, command.encode_before(&[])).result().await?;
+        Ok((id.index, Corrected::of_reply(&reply).ok_or(WriteError::Unknown)?))
     }
 }

@@ -46,6 +46,18 @@ impl<S: BatchStateMachine> Node<S> {
         self.submit_read(consistency, Reader { takes_view: true, ..self.client(name) }, look)
     }
 
+    /// Does the same for a linearizable read of an operator, whose waiting time never causes a refusal. This
+    /// is public only for our other crates.
+    #[doc(hidden)]
+    pub fn read_for_operator<R: Send + 'static>(
+        &self,
+        name: &'static str,
+        look: impl FnOnce(&dyn Any) -> R + Send + 'static,
+    ) -> impl Future<Output = Result<R, ReadError>> {
+        let reader = Reader { name, is_refusable: false, takes_view: true };
+        self.submit_read(Consistency::Linearizable, reader, |seen, _| look(seen))
+    }
+
     pub(crate) async fn submit_read<R: Send + 'static>(
         &self,
         consistency: Consistency,

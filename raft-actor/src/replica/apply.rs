@@ -11,8 +11,8 @@ use crate::{
     error::SessionError,
     old_data::state_machine::Layout,
     state_machine::{
-        Batch, BatchEntry, BatchSource, BatchStateMachine, Encoding, Position, RecordChange,
-        StateMachineError, result,
+        ApplyCorrection, Batch, BatchEntry, BatchSource, BatchStateMachine, Correction, Encoding, Position,
+        RecordChange, StateMachineError, result,
     },
     types::ClusterTime,
 };
@@ -27,6 +27,8 @@ pub(crate) enum Admission<C, O> {
     Skipped,
     /// The state machine removes the delivered events from this outbox.
     Acknowledge(String, u64),
+    /// The state machine changes a row.
+    Correct(Box<Correction>),
 }
 
 /// What recognizes the retries of a write, and stores its output for them.
@@ -71,6 +73,7 @@ fn admit<S: BatchStateMachine>(
             }
             BuiltIn::Forget(key, expires) => reply(table.keys.forget_retryable::<S>(at.time, &key, expires)),
             BuiltIn::Acknowledge { outbox, number } => Admission::Acknowledge(outbox, number),
+            BuiltIn::Correct(correction) => Admission::Correct(correction),
         },
     }
 }
@@ -95,11 +98,20 @@ pub(super) struct NewCommands<'a, 'b, W: BatchStateMachine> {
     /// The time of that command, if it may have to erase its own output.
     erasure: Option<ClusterTime>,
     acknowledgement: Option<(String, u64)>,
+    correction: Option<Box<Correction>>,
 }
 
 impl<'a, 'b, W: BatchStateMachine> NewCommands<'a, 'b, W> {
     pub(super) fn new(batch: &'a mut Batch<'b, W>, table: &'a mut SessionTable, budget: u64) -> Self {
-        NewCommands { batch, table, budget, current: None, erasure: None, acknowledgement: None }
+        NewCommands {
+            batch,
+            table,
+            budget,
+            current: None,
+            erasure: None,
+            acknowledgement: None,
+            correction: None,
+        }
     }
 
     /// Records that a write is skipped, so that no other attempt of it is applied.
@@ -159,6 +171,8 @@ where
                 self.acknowledgement = Some((outbox, number));
                 self.batch.reply(Outcome::Done.into_reply());
             }
+            Admission::Correct(_) if at.is_skipped => self.skip(at.time, Retries::Unrecognized),
+            Admission::Correct(correction) => self.correction = Some(correction),
         }
         Ok(Some((at, None)))
     }
@@ -187,6 +201,14 @@ where
 
     fn acknowledgement(&mut self) -> Option<(String, u64)> {
         self.acknowledgement.take()
+    }
+
+    /// The reply follows `apply`, so that a failure counts as that of this command, and a skip covers it.
+    fn correct(&mut self, apply: ApplyCorrection<'_>) -> Result<(), StateMachineError> {
+        if let Some(correction) = self.correction.take() {
+            self.batch.reply(apply(&correction)?.into_reply());
+        }
+        Ok(())
     }
 
     fn records(&mut self) -> Vec<RecordChange> {

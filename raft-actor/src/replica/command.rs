@@ -5,7 +5,7 @@ use std::{convert::Infallible, fmt, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use super::keys::{KeyUse, LoggedKey};
-use crate::{error::SessionError, types::ClusterTime};
+use crate::{error::SessionError, state_machine::Correction, types::ClusterTime};
 
 /// The id of a session: the log index of the entry that opened it. So no two sessions have the same id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -129,6 +129,8 @@ pub(crate) enum BuiltIn<C> {
     Forget(KeyUse, ClusterTime),
     /// Records that an outbox has delivered its events up to this number.
     Acknowledge { outbox: String, number: u64 },
+    /// Changes a row of the store for an operator.
+    Correct(Box<Correction>),
 }
 
 impl<C> From<BuiltIn<C>> for SessionCommand<C> {
@@ -144,6 +146,13 @@ impl<C> SessionCommand<C> {
             SessionCommand::WithoutSession(command)
             | SessionCommand::InSession { command, .. }
             | SessionCommand::BuiltIn(BuiltInCommand(BuiltIn::Write(_, command))) => Some(command),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn correction(&self) -> Option<&Correction> {
+        match self {
+            SessionCommand::BuiltIn(BuiltInCommand(BuiltIn::Correct(correction))) => Some(correction),
             _ => None,
         }
     }
@@ -167,6 +176,7 @@ impl<C> SessionCommand<C> {
                 BuiltIn::Acknowledge { ref outbox, number } => {
                     BuiltIn::Acknowledge { outbox: outbox.clone(), number }
                 }
+                BuiltIn::Correct(ref correction) => BuiltIn::Correct(correction.clone()),
             }),
         }
     }
@@ -196,6 +206,7 @@ impl<C> SessionCommand<C> {
                 BuiltIn::Release(key) => BuiltIn::Release(key),
                 BuiltIn::Forget(key, expires) => BuiltIn::Forget(key, expires),
                 BuiltIn::Acknowledge { outbox, number } => BuiltIn::Acknowledge { outbox, number },
+                BuiltIn::Correct(correction) => BuiltIn::Correct(correction),
             }),
         })
     }

@@ -1,7 +1,7 @@
 //! The bytes of commands in the log, and of their outcomes between nodes. Releases have written and read
 //! them, so they never change. Only this file knows their spellings.
 
-use std::time::Duration;
+use std::{borrow::Cow, time::Duration};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,10 @@ use super::{
     keys::{KeyUse, LoggedKey},
     outcome::Outcome,
 };
-use crate::{state_machine::StateMachineError, types::ClusterTime};
+use crate::{
+    state_machine::{Corrected, Correction, StateMachineError},
+    types::ClusterTime,
+};
 
 /// Begins a built-in command. It follows the variants of a [`SessionCommand`] that serde writes. The next
 /// byte begins a [receipt](crate::receipt), which never reaches a state machine.
@@ -28,11 +31,27 @@ enum Logged<'a> {
     SecondWrite(KeyUse),
     SecondClaim(KeyUse),
     Forget(KeyUse, ClusterTime),
+    Correct(Cow<'a, Correction>),
 }
+
+/// The number of the variant [`Logged::Correct`].
+const CORRECT: u8 = 7;
 
 #[inline]
 pub(crate) fn is_built_in(bytes: &[u8]) -> bool {
     bytes.first() == Some(&TAG)
+}
+
+#[inline]
+pub(crate) fn is_correction(bytes: &[u8]) -> bool {
+    bytes.starts_with(&[TAG, CORRECT])
+}
+
+impl Correction {
+    /// Returns `None` for any other command of the log.
+    pub fn of_command(bytes: &[u8]) -> Option<Correction> {
+        crate::stored::decode_exact(bytes.strip_prefix(&[TAG, CORRECT])?)
+    }
 }
 
 impl SessionCommand<()> {
@@ -68,6 +87,7 @@ impl SessionCommand<()> {
                 return Err(format!("this build has no outbox named {outbox:.80?}").into());
             }
             Logged::Acknowledge(outbox, number) => BuiltIn::Acknowledge { outbox: outbox.to_owned(), number },
+            Logged::Correct(correction) => BuiltIn::Correct(Box::new(correction.into_owned())),
         });
         if head.command().is_none() && !rest.is_empty() {
             return Err(format!("the command has {} unexpected bytes", rest.len()).into());
@@ -86,6 +106,7 @@ impl BuiltIn<()> {
             BuiltIn::Release(key) => Logged::Release(key),
             BuiltIn::Forget(key, expires) => Logged::Forget(key, expires),
             BuiltIn::Acknowledge { ref outbox, number } => Logged::Acknowledge(outbox, number),
+            BuiltIn::Correct(ref correction) => Logged::Correct(Cow::Borrowed(correction)),
         }
     }
 
@@ -97,6 +118,19 @@ impl BuiltIn<()> {
     pub(crate) fn acknowledgement(outbox: &str, number: u64) -> Bytes {
         let command = BuiltIn::Acknowledge { outbox: outbox.to_owned(), number };
         command.encode_before(&[]).expect("postcard encodes text and numbers")
+    }
+}
+
+impl Corrected {
+    pub(super) fn into_reply<O>(self) -> SessionOutput<O> {
+        SessionOutput::Opened(SessionId(self as u64))
+    }
+
+    /// Returns `None` for a reply that this build does not know.
+    pub fn of_reply<O>(reply: &SessionOutput<O>) -> Option<Corrected> {
+        let SessionOutput::Opened(SessionId(number)) = *reply else { return None };
+        let all = [Corrected::Done, Corrected::Changed, Corrected::Duplicate, Corrected::Dropped];
+        all.into_iter().find(|it| *it as u64 == number)
     }
 }
 

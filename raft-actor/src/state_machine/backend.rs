@@ -5,7 +5,7 @@
 
 use std::{any::Any, sync::Arc, time::Duration};
 
-use super::StateMachineError;
+use super::{StateMachineError, TableInfo};
 use crate::{
     error::{ReadError, SnapshotError},
     types::ClusterTime,
@@ -62,6 +62,9 @@ pub trait DatabaseMonitor: Send + Sync + 'static {
 
     /// Returns a warning if a routine step would not fit on the disk.
     fn space_warning(&self) -> Option<String>;
+
+    /// Describes the tables after the last batch, without blocking.
+    fn tables(&self) -> Vec<TableInfo>;
 
     /// Makes the next call of [`Backend::rewrite`] copy the database.
     fn request_rewrite(&self) {}

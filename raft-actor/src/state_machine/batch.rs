@@ -6,8 +6,8 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Backend, Digest, Encoding, FeedView, KeyRecords, MachineInfo, Position, RecordChange, Records,
-    StateMachine, StateMachineError, encode, needs_restore, outside_command,
+    ApplyCorrection, Backend, Digest, Encoding, FeedView, KeyRecords, MachineInfo, Position, RecordChange,
+    Records, StateMachine, StateMachineError, encode, needs_restore, outside_command,
     own_snapshots::{self, MissingRestore},
     position_in,
 };
@@ -434,6 +434,12 @@ impl<'a, M: BatchStateMachine> Batch<'a, M> {
         self.source.acknowledgement()
     }
 
+    /// See [`BatchSource::correct`].
+    #[doc(hidden)]
+    pub fn correct(&mut self, apply: ApplyCorrection<'_>) -> Result<(), StateMachineError> {
+        self.source.correct(apply)
+    }
+
     /// See [`BatchSource::encoded_command`].
     #[doc(hidden)]
     pub fn encoded_command(&self) -> &[u8] {
@@ -473,6 +479,13 @@ pub trait BatchSource<M: BatchStateMachine> {
     #[doc(hidden)]
     fn acknowledgement(&mut self) -> Option<(String, u64)> {
         None
+    }
+
+    /// After an entry without a command, applies its correction, if it has one, and replies with the result.
+    #[doc(hidden)]
+    fn correct(&mut self, apply: ApplyCorrection<'_>) -> Result<(), StateMachineError> {
+        let _ = apply;
+        Ok(())
     }
 
     /// Returns the bytes of the last command, if the source has them.

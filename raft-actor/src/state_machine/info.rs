@@ -1,6 +1,6 @@
 //! What the framework's own state machines and wrappers tell a node about their type.
 
-use super::KeyRecords;
+use super::{Correction, KeyRecords, StateMachineError};
 
 /// The constant `INFO` of a state machine. This is public only for our other crates.
 #[derive(Clone, Copy)]
@@ -25,12 +25,17 @@ pub struct MachineInfo {
     pub key_records: KeyRecords,
     /// Returns the names of the outboxes whose acknowledgements the state machine applies.
     pub outbox_names: fn() -> Vec<&'static str>,
-    /// Returns the application's part of an encoded command, or `None` if it has none.
+    /// Fails unless this build can decode the key and the values of a correction.
+    pub check_correction: fn(&Correction) -> Result<(), StateMachineError>,
+    /// Returns the part of an encoded command that runs the application's code, or `None` if it has none. For
+    /// a correction, that is the whole command.
     pub application_part: fn(&[u8]) -> Option<&[u8]>,
     /// Returns whether a command has no effect until another one has created the state.
     pub needs_creation: fn(&[u8]) -> bool,
     /// Returns whether this is a command of the framework.
     pub is_built_in: fn(&[u8]) -> bool,
+    /// Returns whether this is an operator's correction of a row.
+    pub is_correction: fn(&[u8]) -> bool,
 }
 
 impl MachineInfo {
@@ -46,8 +51,10 @@ impl MachineInfo {
         has_rows: false,
         key_records: KeyRecords::Single,
         outbox_names: Vec::new,
+        check_correction: |_| Err("this build has no tables".into()),
         application_part: |command| Some(command),
         needs_creation: |_| false,
         is_built_in: |_| false,
+        is_correction: |_| false,
     };
 }

@@ -29,6 +29,7 @@ pub(crate) struct MachineType {
     pub(crate) application_part: fn(&[u8]) -> Option<&[u8]>,
     pub(crate) needs_creation: fn(&[u8]) -> bool,
     pub(crate) is_built_in: fn(&[u8]) -> bool,
+    pub(crate) is_correction: fn(&[u8]) -> bool,
     pub(crate) decodes_first_layout: fn(&Bytes) -> bool,
     pub(crate) check_snapshot: CheckSnapshot,
 }
@@ -68,6 +69,7 @@ impl MachineType {
                 application_part: S::INFO.application_part,
                 needs_creation: S::INFO.needs_creation,
                 is_built_in: S::INFO.is_built_in,
+                is_correction: S::INFO.is_correction,
                 #[allow(deprecated, reason = "old releases need these members")]
                 decodes_first_layout: |command| S::decode_first_layout(command).is_ok(),
                 check_snapshot: S::check_snapshot,

@@ -69,6 +69,8 @@ problems! {
     WriteIsRepeated "write_is_repeated",
     InitialStateChanged "initial_state_changed",
     TablesAreUnlisted "tables_are_unlisted",
+    TablesAreChanging "tables_are_changing",
+    IndexHasDuplicates "index_has_duplicates",
     MethodsAreMissing "methods_are_missing",
     FilesAreUnrepaired "files_are_unrepaired",
     FilesAreReplaced "files_are_replaced",

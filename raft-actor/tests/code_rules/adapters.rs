@@ -36,6 +36,9 @@ const DEFAULTS: &[(&str, &str, &str)] = &[
      "sessions and their clients call them on the state machine inside"),
     ("any_machine::Decoder single_entry::SingleEntry state_machine::MonitoredCommands", "acknowledgement",
      "only sessions decode an acknowledgement"),
+    ("any_machine::Decoder single_entry::SingleEntry state_machine::MonitoredCommands database::StoredBatch \
+      exchange::OneEntry histories::SingleEntry", "correct",
+     "only sessions pass a correction, to a `StoreMachine`"),
     ("Shards", "change_feed outbox_view named_outbox", "readers ask each shard"),
 
     // Old releases.

@@ -24,7 +24,7 @@ const ADMIN: Layers = &[
     &["survey"],
     &["divergence", "overview", "target"],
     &["routes"],
-    &["responder"],
+    &["internal", "responder"],
     &["lib"],
     &["client_addresses"],
 ];

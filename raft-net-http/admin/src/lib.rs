@@ -4,6 +4,8 @@ mod answer;
 mod client_addresses;
 mod clock_skew;
 mod divergence;
+#[doc(hidden)]
+pub mod internal;
 mod overview;
 mod responder;
 mod routes;
@@ -31,11 +33,13 @@ use self::{
         cluster, compare,
         events::{self, LISTENERS_MAX},
         faults, groups, health, init, leadership, members, outboxes, page, purge, size, skip, snapshots,
+        tables,
     },
     state::{
         process::Process,
         readiness::Readiness,
         shared::{LastBackup, Shared},
+        tables::Tables,
     },
 };
 #[doc(no_inline)]
@@ -135,6 +139,12 @@ impl Admin {
         self
     }
 
+    /// Gives the routes for tables their store. This is public only for `raft-service`.
+    #[doc(hidden)]
+    pub fn serve_tables(&self, tables: Box<dyn Tables>) {
+        self.shared.process.tables.get_or_init(|| tables);
+    }
+
     /// Returns the routes for an actix-web application: `App::new().configure(admin.routes())`.
     pub fn routes(&self) -> impl FnOnce(&mut web::ServiceConfig) + Clone + use<> {
         let Admin { shared, guard } = self.clone();
@@ -157,6 +167,9 @@ impl Admin {
                 .service(guarded("/raft/v1/outboxes", get_or_head().to(outboxes::backlogs)))
                 .service(for_operators("/raft/v1/outboxes/events", web::post().to(outboxes::events)))
                 .service(for_operators("/raft/v1/outboxes/skip", web::post().to(outboxes::skip)))
+                .service(guarded("/raft/v1/tables", get_or_head().to(tables::list)))
+                .service(for_operators("/raft/v1/tables/rows", web::post().to(tables::rows)))
+                .service(for_operators("/raft/v1/tables/correct", web::post().to(tables::correct)))
                 .service(guarded("/metrics", get_or_head().to(metrics::metrics)))
                 .service(events.get(events::listen))
                 .service(for_operators("/raft/v1/init", web::post().to(init::create)))

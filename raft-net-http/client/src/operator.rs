@@ -5,6 +5,7 @@ mod health;
 mod login;
 mod outboxes;
 mod recovery;
+mod tables;
 
 use std::{
     io::{BufRead, BufReader, Read},

@@ -13,8 +13,8 @@ use crate::{
         CERTS_VARIABLE, DEFAULT_NODES, NODE_VARIABLE, TOKEN_VARIABLE, any_path, endpoints, group, integer,
         optional_path, parent, path, switch,
     },
-    init, leader, members, outbox, placement, recover, resize, shards, skip, snapshot, status, tokens, trace,
-    watch,
+    init, leader, members, outbox, placement, recover, resize, rows, shards, skip, snapshot, status, tokens,
+    trace, watch,
 };
 
 /// How long a command repeats a request that the cluster can't carry out yet.
@@ -33,6 +33,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, out: &mut dyn Write) -
         ("init" | "member" | "resize" | "leader" | "skip" | "snapshot" | "purge" | "write" | "certs", _)
             | ("backup", Some("save"))
             | ("outbox", Some("skip"))
+            | ("table", Some("set" | "delete"))
             | ("shard", Some("join" | "leave" | "move" | "balance" | "recover" | "restore"))
     );
     run_command(command, flags, &mut Printable::new(out)).map_err(|failure| match failure {
@@ -98,6 +99,7 @@ fn run_command(command: &str, flags: &ArgMatches, out: &mut dyn Write) -> Result
             leader::transfer(&operator, to.map(NodeId), json, out)
         }
         "outbox" => outbox::run(&operator, flags, json, out),
+        "table" => rows::run(&operator, flags, json, out),
         "skip" => skip::run(&operator, TIMEOUT, flags, json, out),
         // A snapshot of a large state takes minutes.
         "snapshot" => snapshot::take(&self::operator(flags, 60 * TIMEOUT)?, json, out),
@@ -157,6 +159,7 @@ pub fn command_line() -> Command {
         .subcommand(Command::new("compare").about("Check that all replicas have the same state"))
         .subcommand(skip::command())
         .subcommand(outbox::command())
+        .subcommand(rows::command())
         .subcommand(backup::command())
         .subcommands(application::commands())
         .subcommand(certs::command())

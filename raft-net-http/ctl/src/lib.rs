@@ -23,6 +23,7 @@ mod progress;
 mod recover;
 mod replace;
 mod resize;
+mod rows;
 mod shards;
 mod skip;
 mod snapshot;

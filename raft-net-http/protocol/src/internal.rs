@@ -13,6 +13,10 @@ pub mod batch {
     pub use crate::batch::*;
 }
 
+pub mod tables {
+    pub use crate::tables::*;
+}
+
 pub fn at<E: std::fmt::Display>(
     path: &std::path::Path,
 ) -> impl Fn(E) -> crate::certificates::CredentialError {

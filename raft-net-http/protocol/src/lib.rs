@@ -29,6 +29,7 @@ mod placeholder;
 mod reason;
 pub mod requests;
 pub mod status;
+mod tables;
 
 pub use auth::{certificates, certificates::CallerRole, tokens};
 pub use cluster::Cluster;

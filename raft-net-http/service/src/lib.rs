@@ -28,6 +28,8 @@ mod offline;
 mod old_data;
 #[cfg(feature = "openapi")]
 mod openapi;
+#[cfg(feature = "redb")]
+mod operator_tables;
 mod parts;
 mod plain_write;
 mod server;

@@ -3,6 +3,7 @@
 //! Only [`program`] has type parameters. Everything else handles values as MessagePack.
 
 pub(crate) mod backups;
+pub(crate) mod correction;
 mod counts;
 mod export;
 pub(crate) mod files;
@@ -10,6 +11,8 @@ mod floats;
 mod import;
 mod json;
 mod lines;
+#[cfg(feature = "redb")]
+pub(crate) mod live_rows;
 pub(crate) mod outboxes;
 mod packing;
 pub(crate) mod program;
@@ -40,6 +43,8 @@ const EXIT_BROKEN_PIPE: u8 = 141;
 
 /// A state can be nested 400 levels deep.
 const STACK_BYTES: usize = 16 << 20;
+
+const PANICKED: &str = "the application has panicked";
 
 #[derive(Parser)]
 struct Arguments {
@@ -120,7 +125,7 @@ pub(crate) fn run(
     };
     thread::scope(|scope| {
         let thread = thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, work)?;
-        thread.join().unwrap_or_else(|_| Err("the application has panicked".into()))
+        thread.join().unwrap_or_else(|_| Err(PANICKED.into()))
     })
 }
 

@@ -27,7 +27,7 @@ use raft_storage_file::{
 
 use crate::{
     Done, Error, ErrorKind, Service, ServiceBuilder, Settings, initial_state::InitialState, into_send_sync,
-    offline::program::Program, single::start::Machine, storage,
+    offline::program::Program, operator_tables, single::start::Machine, storage,
 };
 
 /// Users' log filters name this target.
@@ -45,6 +45,7 @@ pub fn builder<S: Store>() -> ServiceBuilder<View<'static>, StoreMachine<S>> {
         Ok(InitialState::of_store(&settings.data, &StoreMachine::<S>::declared_capacities()))
     });
     builder.setup.unlisted_tables = StoreMachine::unlisted_tables;
+    builder.setup.serve_tables = operator_tables::serve::<S>;
     builder
 }
 

@@ -1,6 +1,7 @@
 //! A shop in a store on disk, and the ways to run it.
 
 mod builds;
+mod corrections;
 mod counters;
 mod damage;
 mod deadlines;
@@ -8,6 +9,7 @@ mod failures;
 mod guide;
 mod key_shapes;
 mod mixed;
+mod operators;
 mod queues;
 mod reads;
 mod replicas;

@@ -1,13 +1,14 @@
 //! The callers of requests, and what they may do. A certificate or a token says who they are.
 
-use actix_web::dev::RequestHead;
+use actix_web::{HttpMessage, HttpRequest, dev::RequestHead};
 use raft_actor::types::{ClusterId, NodeId};
 use raft_actor_protocol::{
     certificates::{CallerRole, node_name},
     error::ErrorKind,
 };
+use sha2::{Digest, Sha256};
 
-use crate::auth::tokens::Token;
+use crate::auth::tokens::{Token, bearer};
 
 /// The routes of this framework. The other routes belong to the application.
 const RAFT_ROUTES: &str = "/raft/";
@@ -20,7 +21,7 @@ const HEALTH_ROUTES: [&str; 2] = ["/livez", "/readyz"];
 
 /// The routes of this framework that change the cluster. They have their own guards, but the guard of the
 /// server rejects a request first, and must name the right role.
-const CONTROL_ROUTES: [&str; 15] = [
+const CONTROL_ROUTES: [&str; 17] = [
     "/raft/v1/members",
     "/raft/v1/size",
     "/raft/v1/leader",
@@ -30,6 +31,8 @@ const CONTROL_ROUTES: [&str; 15] = [
     "/raft/v1/purge",
     "/raft/v1/outboxes/events",
     "/raft/v1/outboxes/skip",
+    "/raft/v1/tables/rows",
+    "/raft/v1/tables/correct",
     "/raft/v1/compare",
     "/raft/v1/fault",
     "/raft/v1/shards",
@@ -55,15 +58,17 @@ pub(crate) struct Caller {
     /// `None` if the caller has no certificate.
     certificate: Option<HasName>,
     role: Option<CallerRole>,
+    /// The [`fingerprint`] of the certificate.
+    fingerprint: u64,
 }
 
 impl Caller {
     #[cfg(feature = "tls")]
-    pub(crate) fn new(cluster: ClusterId, certificate: Option<HasName>) -> Caller {
+    pub(crate) fn new(cluster: ClusterId, certificate: Option<HasName>, encoded: &[u8]) -> Caller {
         let has_role =
             |role: &CallerRole| certificate.as_ref().is_some_and(|has| has(&role.name_in(cluster)));
         let role = CallerRole::ALL.into_iter().find(has_role);
-        Caller { cluster, certificate, role }
+        Caller { cluster, certificate, role, fingerprint: fingerprint(encoded) }
     }
 
     pub(crate) fn role(&self) -> Option<CallerRole> {
@@ -77,6 +82,23 @@ impl Caller {
     /// Returns whether the certificate belongs to this node.
     pub(crate) fn is_node(&self, node: NodeId) -> bool {
         self.certificate.as_ref().is_some_and(|has_name| has_name(&node_name(self.cluster, node)))
+    }
+}
+
+/// Returns the first 64 bits of the SHA-256 hash, which the file of tokens and `openssl x509` also show.
+fn fingerprint(credential: &[u8]) -> u64 {
+    Sha256::digest(credential)[..8].iter().fold(0, |bits, byte| bits << 8 | u64::from(*byte))
+}
+
+/// Names the certificate or the token that has given a request the role `operator`.
+pub fn operator_of(request: &HttpRequest) -> String {
+    let certified: Option<&Caller> =
+        request.conn_data().filter(|it: &&Caller| it.role == Some(CallerRole::Operator));
+    let has_token: bool = request.extensions().get() == Some(&Token::Known(CallerRole::Operator));
+    match (certified, bearer(request.head()).filter(|_| has_token)) {
+        (Some(caller), _) => format!("certificate {:016x}", caller.fingerprint),
+        (None, Some(token)) => format!("token {:016x}", fingerprint(token.trim().as_bytes())),
+        (None, None) => "anonymous".to_owned(),
     }
 }
 
@@ -133,7 +155,12 @@ mod tests {
 
     #[test]
     fn the_higher_role_of_certificate_and_token_counts() {
-        let caller = |role| Caller { cluster: ClusterId(7), certificate: Some(Box::new(|_| false)), role };
+        let caller = |role| Caller {
+            cluster: ClusterId(7),
+            certificate: Some(Box::new(|_| false)),
+            role,
+            fingerprint: 0,
+        };
         let check = |caller: Option<&Caller>, token| {
             authorize(CallerRole::Client, caller, token)
                 .map_err(|(kind, reason)| (kind.http_status(), reason))

@@ -275,10 +275,11 @@ impl Tls {
 
     /// Returns the caller at the other end of a connection.
     pub(crate) fn caller(&self, stream: &TlsStream<TcpStream>) -> Caller {
-        let names: Option<Names> = stream.get_ref().1.peer_certificates().map(Names::of);
+        let chain = stream.get_ref().1.peer_certificates();
+        let names: Option<Names> = chain.map(Names::of);
         let has_name =
             |names: Names| Box::new(move |name: &str| names.contains(name)) as Box<dyn Fn(&str) -> bool>;
-        Caller::new(self.0.cluster, names.map(has_name))
+        Caller::new(self.0.cluster, names.map(has_name), chain.and_then(<[_]>::first).map_or(&[], |it| it))
     }
 }
 

@@ -132,11 +132,7 @@ impl Tokens {
 
     /// Does the same as [`Tokens::check`] for a token that may belong to the application's login.
     pub(crate) fn find(&self, request: &RequestHead) -> (Token, Option<Grant>) {
-        let header = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
-        let words = header.and_then(|value| value.split_once(' '));
-        let Some((_, token)) = words.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")) else {
-            return (Token::Missing, None);
-        };
+        let Some(token) = bearer(request) else { return (Token::Missing, None) };
         // Subscribe first, so that the grant misses no change.
         let known: Receiver<KnownTokens> = self.0.known.subscribe();
         let role: Option<CallerRole> = known.borrow().role_of(token.trim());
@@ -158,6 +154,12 @@ impl fmt::Debug for Tokens {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Tokens({})", self.0.file.display())
     }
+}
+
+/// Returns the token that a request claims to have.
+pub(crate) fn bearer(request: &RequestHead) -> Option<&str> {
+    let (scheme, token) = request.headers().get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then_some(token)
 }
 
 /// Returns the tokens that replace `old`, and what is wrong with the file.

@@ -79,6 +79,11 @@ impl TableTypes {
         let mut stored = row_key(self.name, &());
         self.key.import(&mut Tokens(key), &mut stored).map(|()| stored).ok_or_else(|| self.key.name())
     }
+
+    /// Converts a key with one word for each part to that of an export. The error names the wrong part.
+    pub fn parse_key(&self, words: &[String]) -> Result<Vec<u8>, String> {
+        self.key.parse_key(words)
+    }
 }
 
 /// Reads and writes the snapshots of one type of store. A temporary database goes into `folder`.

@@ -11,7 +11,7 @@ use raft_actor::{
     StateMachineError,
     entry::SnapshotMeta,
     internal::{
-        AnswerInView, Backend, KeyRecords, MachineInfo, ReadView, SharedMonitor, build_of,
+        AnswerInView, Backend, Corrected, KeyRecords, MachineInfo, ReadView, SharedMonitor, build_of,
         is_first_application, outside_command, position_in,
     },
     state_machine::{RecordChange, Records},
@@ -20,6 +20,7 @@ use raft_actor::{
 use super::{
     Store, StoreQueries,
     capacities::{CAPACITIES_KEY, Capacities},
+    correction,
     database::Database,
     directory::{Directory, Lock, is_no_space_error},
     error::StoreError,
@@ -134,7 +135,7 @@ impl<S: Store> StoreMachine<S> {
         };
         let opened = place.open(&directory, repairs, load);
         let (lock, (latest, scrub)) = opened.map_err(|error| directory.storage_error("open", error))?;
-        let monitor = Monitor::new(directory.clone(), latest.database.clone(), scrub);
+        let monitor = Monitor::new(directory.clone(), latest.database.clone(), schema, scrub);
         let (unflushed_batches, needed_bytes, store) = (0, 0, PhantomData);
         let mut machine = StoreMachine {
             latest,
@@ -277,6 +278,7 @@ impl<S: Store> StoreMachine<S> {
             let records = change(&mut tables)?;
             database.end_batch(write, tables.change, &tables.capacities)?;
             self.latest = Latest::of::<S>(&tables, &database)?;
+            self.monitor.note_catalog(tables.catalog()?);
             Ok(records)
         })?;
         if database.file()?.is_backlog_long() {
@@ -322,6 +324,7 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
         has_rows: true,
         key_records: KeyRecords::Packed,
         outbox_names: || Schema(S::TABLES).outboxes().map(|outbox| outbox.identity().0).collect(),
+        check_correction: |correction| Schema(S::TABLES).check_correction(correction),
         ..MachineInfo::DEFAULT
     };
 
@@ -353,6 +356,15 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
                 } else if let Some((outbox, number)) = batch.acknowledgement() {
                     tables.acknowledge_named(&outbox, number)?;
                     deadline = tables.confirm(S::next_deadline(tables))?;
+                } else {
+                    batch.correct(&mut |correction| {
+                        let corrected: Corrected = tables.correct(correction)?;
+                        deadline = tables.confirm(S::next_deadline(tables))?;
+                        if corrected == Corrected::Done {
+                            correction::log(at.id.index, correction);
+                        }
+                        Ok(corrected)
+                    })?;
                 }
             }
             let records = Vec::from_iter(batch.records());

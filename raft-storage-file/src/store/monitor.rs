@@ -7,13 +7,19 @@ use std::sync::{
 
 use raft_actor::{
     error::SnapshotError,
-    internal::{DatabaseFailure, DatabaseMonitor, DatabaseWork},
+    internal::{DatabaseFailure, DatabaseMonitor, DatabaseWork, TableInfo},
 };
 
-use super::{database::Database, directory::Directory, error::StoreError, export::Export, scrub::Scrub};
+use super::{
+    catalog::Catalog, database::Database, directory::Directory, error::StoreError, export::Export,
+    scrub::Scrub, table::Schema, transaction::View,
+};
 
 pub(super) struct Monitor {
     directory: Directory,
+    schema: Schema,
+    /// A copy for the status, which must not wait for a batch.
+    catalog: Mutex<Catalog>,
     /// The actors read this, so nobody keeps the lock during I/O.
     current: Mutex<Current>,
     exports: Mutex<Vec<Weak<Export>>>,
@@ -47,16 +53,30 @@ impl Current {
 }
 
 impl Monitor {
-    pub(super) fn new(directory: Directory, database: Arc<Database>, scrub: Scrub) -> Arc<Monitor> {
+    pub(super) fn new(
+        directory: Directory,
+        database: Arc<Database>,
+        schema: Schema,
+        scrub: Scrub,
+    ) -> Arc<Monitor> {
+        let catalog = Mutex::new(stored_catalog(&database, schema));
         let current = Mutex::new(Current::new(database, scrub, &directory));
         let (exports, replacing, is_rewrite_requested) = Default::default();
-        Arc::new(Monitor { directory, current, exports, replacing, is_rewrite_requested })
+        Arc::new(Monitor { directory, schema, catalog, current, exports, replacing, is_rewrite_requested })
     }
 
     pub(super) fn follow(&self, database: Arc<Database>, scrub: Scrub) {
+        self.note_catalog(&stored_catalog(&database, self.schema));
         let current = Current::new(database, scrub, &self.directory);
         // The old file closes after the lock has ended.
         let _old = std::mem::replace(&mut *lock(&self.current), current);
+    }
+
+    pub(super) fn note_catalog(&self, catalog: &Catalog) {
+        let mut last = lock(&self.catalog);
+        if *last != *catalog {
+            *last = catalog.clone();
+        }
     }
 
     pub(super) fn watch(&self, export: &Arc<Export>) {
@@ -123,6 +143,10 @@ impl DatabaseMonitor for Monitor {
         lock(&self.current).findings.space_warning.clone()
     }
 
+    fn tables(&self) -> Vec<TableInfo> {
+        lock(&self.catalog).describe(self.schema)
+    }
+
     fn request_rewrite(&self) {
         self.is_rewrite_requested.store(true, Ordering::Relaxed);
     }
@@ -152,6 +176,11 @@ impl DatabaseMonitor for Monitor {
         self.note_damage();
         work
     }
+}
+
+/// The node reports a failed database by itself.
+fn stored_catalog(database: &Arc<Database>, schema: Schema) -> Catalog {
+    View::current(database, schema).catalog().cloned().unwrap_or_default()
 }
 
 fn warning_of(scrub: &Scrub, database: &Database, directory: &Directory) -> Option<String> {

@@ -17,3 +17,4 @@ pub(crate) mod purge;
 pub(crate) mod size;
 pub(crate) mod skip;
 pub(crate) mod snapshots;
+pub(crate) mod tables;

@@ -10,3 +10,4 @@ pub(crate) mod own_metrics;
 pub(crate) mod process;
 pub(crate) mod readiness;
 pub(crate) mod shared;
+pub(crate) mod tables;

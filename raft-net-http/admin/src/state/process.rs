@@ -14,13 +14,19 @@ use raft_actor::{
     internal::{ProblemKind, build_id, missing::METHODS},
     node::AnyNode,
     status::{Evidence, Status},
-    types::{ClusterId, GroupId, NodeId},
+    types::{ClusterId, GroupId, NodeId, Role},
 };
 use raft_actor_protocol::{ApiError, NodeStatus, error::ErrorKind, events::ChangeEvent};
 use raft_net_http::{Endpoint, Nodes, internal::Resources};
 use tokio::time::{Instant, sleep};
 
-use super::{alarms::Alarms, clock::now, history::History, local::LocalNode};
+use super::{
+    alarms::Alarms,
+    clock::now,
+    history::History,
+    local::LocalNode,
+    tables::{self, Tables},
+};
 
 /// How often to look for new groups, to record their events.
 const DISCOVER_EVERY: Duration = Duration::from_secs(1);
@@ -41,6 +47,7 @@ pub(crate) struct Process {
     pub(super) serving_since: OnceLock<Instant>,
     pub(crate) client_address: OnceLock<crate::ClientAddress>,
     pub(crate) omits_missing_methods: OnceLock<()>,
+    pub(crate) tables: OnceLock<Box<dyn Tables>>,
 }
 
 impl Process {
@@ -58,6 +65,7 @@ impl Process {
             serving_since: OnceLock::new(),
             client_address: Default::default(),
             omits_missing_methods: OnceLock::new(),
+            tables: OnceLock::new(),
         }
     }
 
@@ -157,6 +165,12 @@ impl Process {
                            handle a bounded number of deadlines, and stop at a full outbox. Change `fire` \
                            only behind `at.version`.";
             evidence.notices.insert(ProblemKind::FireIsSlow.name().to_owned(), message.to_owned());
+        }
+        // The counts of the replicas differ, so each of them would add a line.
+        if let Some(own) =
+            self.tables.get().filter(|_| evidence.groups.values().any(|it| it.role == Role::Leader))
+        {
+            evidence.notices.extend(tables::notices(&own.list()));
         }
         evidence.notices.extend([overload(&evidence), slow_read(&evidence)].into_iter().flatten());
         evidence

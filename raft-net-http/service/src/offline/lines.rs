@@ -121,6 +121,22 @@ impl<'a> Line<'a> {
         Ok(Line { number, fields })
     }
 
+    /// Visits the only object in a text.
+    #[cfg(feature = "redb")]
+    pub(super) fn parse<T>(text: &str, visit: impl FnOnce(Line<'_>) -> Result<T>) -> Result<T> {
+        let Packed(object) =
+            Packed::parse(text).map_err(|error| format!("this is not valid JSON: {error}"))?;
+        Line::new(1, &object)?.with_floats(visit)
+    }
+
+    /// Visits this line, in which the integers that it lists as floats are floats again.
+    fn with_floats<T>(self, visit: impl FnOnce(Line<'_>) -> Result<T>) -> Result<T> {
+        match self.optional(floats::FIELD)? {
+            Some(listed) => visit(Line::new(self.number, &ListedFloats::restore(&listed, &self.fields)?)?),
+            None => visit(self),
+        }
+    }
+
     pub(super) fn find(&self, name: &str) -> Option<&'a [u8]> {
         self.fields.iter().find(|(it, _)| *it == name).map(|(_, value)| *value)
     }
@@ -175,11 +191,7 @@ pub(super) fn read(file: impl Read, visit: &mut dyn FnMut(Line<'_>) -> Result<()
             true => format!("cannot read the file: {}", io::Error::from(error)),
             false => format!("line {number} is not valid JSON: {error}"),
         })?;
-        let with_floats = |line: Line<'_>| match line.optional(floats::FIELD)? {
-            Some(listed) => visit(Line::new(number, &ListedFloats::restore(&listed, &line.fields)?)?),
-            None => visit(line),
-        };
-        Line::new(number, &object).and_then(with_floats).map_err(in_line(number))?;
+        Line::new(number, &object).and_then(|it| it.with_floats(&mut *visit)).map_err(in_line(number))?;
     }
     Ok(())
 }

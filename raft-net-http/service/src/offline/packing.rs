@@ -26,7 +26,8 @@ pub(super) struct Packed(pub(super) Vec<u8>);
 
 impl Packed {
     pub(super) fn parse(text: &str) -> serde_json::Result<Packed> {
-        Packed::deserialize(&mut unlimited(serde_json::Deserializer::from_str(text)))
+        let mut from = unlimited(serde_json::Deserializer::from_str(text));
+        Packed::deserialize(&mut from).and_then(|packed| from.end().map(|()| packed))
     }
 }
 

@@ -14,6 +14,7 @@ use raft_actor::{
     ClusterId, GroupId, LogId, LogIndex, Membership, NodeId, StateMachineError,
     entry::{Entry, LogState, Payload, SnapshotMeta},
     internal::{
+        Correction,
         backups::{Files, quoted, shown_time},
         build_id,
         offline::{
@@ -32,6 +33,7 @@ use self::{comparison::Comparison, time::parse_time};
 use super::{
     Result,
     backups::{self, Content, Head, Source, saved},
+    correction,
     files::{Input, Output, Progress},
     is_output_redirected,
     lines::{Lines, pack, shown},
@@ -426,6 +428,9 @@ impl Replay<'_> {
         let (name, output) = match output {
             None => ("skipped", pack(&true)),
             Some(Err(error)) => ("error", pack(&format!("cannot encode the output: {error}"))),
+            Some(Ok(output)) if let Some(it) = correction::replayed(command, &output) => {
+                correction::result(it)
+            }
             Some(Ok(output)) => {
                 let output = without_mark(&output).unwrap_or_default();
                 // The group and the sessions each wrap the output.
@@ -434,17 +439,15 @@ impl Replay<'_> {
                 own.map_or(("refused", output.to_vec()), |it| ("output", it.to_vec()))
             }
         };
+        let field: &str = Correction::of_command(command).map_or("command", |_| correction::FIELD);
         let (place, index, command) = (pack(&group), pack(&id.index), command_value(command));
         let before = match self.comparison.as_mut().map(|it| it.compare(group, id.index, name, &output)) {
             Some(None) => return Ok(()),
             before => before.flatten(),
         };
         let (group, time) = (group.map(|_| ("group", &place[..])), time.map(|time| ("time", time)));
-        let result = [
-            Some(("command", &command[..])),
-            Some((name, &output)),
-            before.as_deref().map(|it| ("before", it)),
-        ];
+        let result =
+            [Some((field, &command[..])), Some((name, &output)), before.as_deref().map(|it| ("before", it))];
         let fields =
             Vec::from_iter([group, Some(("index", &index)), time].into_iter().chain(result).flatten());
         match self.lines.write(&fields) {
@@ -531,6 +534,9 @@ fn variant<'a>(name: &str, value: &'a [u8]) -> Option<&'a [u8]> {
 
 /// A command in another encoding than MessagePack appears as bytes.
 fn command_value(command: &[u8]) -> Vec<u8> {
+    if let Some(correction) = Correction::of_command(command) {
+        return correction::packed(&correction);
+    }
     without_mark(command)
         .map_or_else(|| pack(&actix_web::web::Bytes::copy_from_slice(command)), <[u8]>::to_vec)
 }

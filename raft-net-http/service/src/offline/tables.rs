@@ -13,12 +13,7 @@ use super::{
 /// Writes a line for each row of a snapshot.
 pub(super) fn export(dump: Dump, snapshot: &mut dyn Read, lines: &mut Lines<'_>) -> Result<()> {
     dump.read(snapshot, &mut |item| match item {
-        Item::Row(&TableTypes { name, recode, .. }, key, value) => {
-            let in_row = |error| format!("the row {} of the table `{name}`: {error}", shown(key));
-            let value = recode(value, Origin::Row).map_err(|fault| in_row(fault.into()))?;
-            lines.check(&value, |imported| recode(imported, Origin::Text)).map_err(in_row)?;
-            lines.write(&[("table", &pack(&name)), ("key", key), ("value", &value)])
-        }
+        Item::Row(table, key, value) => write_row(table, key, value, lines),
         Item::Queue(name, (dropped, delivered)) => lines.write(&[
             ("queue", &pack(&name)),
             ("dropped", &pack(&dropped)),
@@ -31,6 +26,19 @@ pub(super) fn export(dump: Dump, snapshot: &mut dyn Read, lines: &mut Lines<'_>)
             if lines.is_exact { Err(unlisted()) } else { Ok(()) }
         }
     })
+}
+
+pub(super) fn write_row(table: &TableTypes, key: &[u8], value: &[u8], lines: &mut Lines<'_>) -> Result<()> {
+    let &TableTypes { name, recode, .. } = table;
+    let in_row = |error| format!("the row {} of the table `{name}`: {error}", shown(key));
+    let value = recode(value, Origin::Row).map_err(|fault| in_row(fault.into()))?;
+    lines.check(&value, |imported| recode(imported, Origin::Text)).map_err(in_row)?;
+    lines.write(&[("table", &pack(&name)), ("key", key), ("value", &value)])
+}
+
+/// Returns the stored form of the field `key`.
+pub(super) fn read_key(table: &TableTypes, key: &[u8]) -> Result<Vec<u8>> {
+    table.stored_key(key).map_err(|it| in_field("key")(format!("expected {it}")))
 }
 
 pub(super) struct TableImport {
@@ -70,8 +78,7 @@ impl TableImport {
     fn add_row(&mut self, line: &Line<'_>) -> Result<()> {
         line.allow(&["table", "key", "value"])?;
         let table = self.table(line, "table")?;
-        let key =
-            table.stored_key(line.raw("key")?).map_err(|it| in_field("key")(format!("expected {it}")))?;
+        let key = read_key(&table, line.raw("key")?)?;
         let value = (table.recode)(line.raw("value")?, Origin::Text).map_err(in_field("value"))?;
         self.importer.add_row(line.number, key, value)
     }

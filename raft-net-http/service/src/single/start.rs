@@ -5,12 +5,13 @@ use std::{error::Error, future::ready, sync::Arc};
 use raft_actor::{
     BatchStateMachine, Node, NodeBuilder, SerdeMachine, Sessions, StateMachine, StateMachineError,
     error::StartError,
-    internal::ProblemKind,
+    internal::{ProblemKind, SharedMonitor},
     runtime::SharedRuntime,
     state_machine::Codec,
     storage::{LogStorage, SnapshotStorage, StorageError},
     transport::Transport,
 };
+use raft_actor_admin::Admin;
 use raft_net_http::{Settings, cannot_start, internal::HttpAddresses, settings::SettingsError};
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -110,6 +111,8 @@ pub(crate) struct SingleSetup<S, M: BatchStateMachine> {
     pub(crate) initial_state: Option<CheckInitialState<M>>,
     /// Returns a notice about the data that this build can't reach.
     pub(crate) unlisted_tables: fn(&M) -> Option<String>,
+    /// Lets operators see and correct the rows of a store.
+    pub(crate) serve_tables: fn(&Admin, &Node<Sessions<M>>, SharedMonitor),
     steps: Vec<Step<M>>,
     has_storage: bool,
     has_snapshots: bool,
@@ -157,6 +160,7 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
             program,
             initial_state: None,
             unlisted_tables: |_| None,
+            serve_tables: |_, _, _| {},
             steps: Vec::new(),
             has_storage: false,
             has_snapshots: false,
@@ -244,6 +248,7 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         let mut service = Service::new(node, self.setup.state, settings, self.parts.http_addresses);
         if let Some(database) = database {
             form::record_store(&service.settings().data);
+            (self.setup.serve_tables)(service.admin(), service.node(), database.clone());
             let alarm = |message: String| ProblemKind::NoSpaceForCopy.alarm(message);
             service = service.with_alarms(move || ready(Vec::from_iter(database.space_warning().map(alarm))));
         }

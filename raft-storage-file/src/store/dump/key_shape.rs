@@ -11,7 +11,7 @@ use crate::store::key::{Encode, Shape};
 
 impl Shape {
     /// Takes a key from `stored`. A tuple becomes an array.
-    pub(super) fn export(&self, stored: &mut &[u8], out: &mut Vec<u8>) -> Option<()> {
+    pub(in crate::store) fn export(&self, stored: &mut &[u8], out: &mut Vec<u8>) -> Option<()> {
         match self {
             &Shape::Integer { bytes, is_signed } => {
                 let number =
@@ -33,7 +33,7 @@ impl Shape {
     }
 
     /// Reverses [`Shape::export`].
-    pub(super) fn import(&self, tokens: &mut Tokens<'_>, stored: &mut Vec<u8>) -> Option<()> {
+    pub(in crate::store) fn import(&self, tokens: &mut Tokens<'_>, stored: &mut Vec<u8>) -> Option<()> {
         match (self, tokens.next().ok()?) {
             (&Shape::Integer { bytes, is_signed }, token) => {
                 let integer = |it: i64| it.try_into().map_or(Token::I64(it), Token::U64);
@@ -66,7 +66,7 @@ impl Shape {
     }
 
     /// Describes the key for an error.
-    pub(super) fn name(&self) -> String {
+    pub(in crate::store) fn name(&self) -> String {
         match self {
             Shape::Integer { bytes, is_signed } => {
                 format!("{}{}", if *is_signed { 'i' } else { 'u' }, bytes * 8)

@@ -24,7 +24,7 @@ pub(crate) struct NewWrite {
 }
 
 impl NewWrite {
-    /// The framework's own commands and those of leader tasks are not refusable.
+    /// The framework's own commands, and those of leader tasks and operators, are not refusable.
     #[inline]
     pub(crate) fn new(
         machine_type: &MachineType,
@@ -35,7 +35,8 @@ impl NewWrite {
     ) -> NewWrite {
         let is_refusable: bool = machine_type.has_clients
             && !waiter.is_leader_task()
-            && (machine_type.application_part)(&command).is_some();
+            && (machine_type.application_part)(&command).is_some()
+            && !(machine_type.is_correction)(&command);
         NewWrite { command, since, waiter, deadline, is_refusable }
     }
 

@@ -1,0 +1,76 @@
+//! The tables of our store, as operators see and correct them. This is public only for our other crates.
+
+#![allow(missing_docs, reason = "the module is no part of the stable API")]
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::StateMachineError;
+
+/// A table or an index. `GET /raft/v1/tables` returns it to viewers, so it contains no data of a row.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TableInfo {
+    pub name: String,
+    /// `table`, `index`, `unique index`, `sequence`, `feed` or `outbox`.
+    pub kind: String,
+    /// The table of an index.
+    pub table: Option<String>,
+    /// The type of each part of the key. That of an index ends with the key of its table.
+    pub key: Vec<String>,
+    pub is_correctable: bool,
+    #[serde(flatten)]
+    pub state: TableState,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "state", rename_all = "snake_case")]
+pub enum TableState {
+    Ready,
+    /// The index begins once this version is in force.
+    Waiting {
+        version: u32,
+    },
+    /// The index has read this many older rows.
+    Filling {
+        rows: u64,
+    },
+    HasDuplicates {
+        duplicates: u64,
+    },
+    /// The store has removed this many rows, and there are more.
+    Dropping {
+        rows: u64,
+    },
+    Dropped,
+}
+
+/// An operator's change of one row. The log contains these fields, in this order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Correction {
+    /// The version of the build that has encoded the values.
+    pub version: u32,
+    /// The fingerprint of the operator's certificate or token.
+    pub caller: String,
+    pub table: String,
+    /// MessagePack, as in an export.
+    pub key: Bytes,
+    /// The value that the row must have, or `None` if it must not exist. A hash would differ between builds.
+    pub old: Option<Bytes>,
+    /// `None` deletes the row.
+    pub new: Option<Bytes>,
+}
+
+/// The result of a [`Correction`]. Only `Done` has changed anything. Replies contain the numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Corrected {
+    Done = 0,
+    /// The row does not have the old value.
+    Changed = 1,
+    /// Another row has the same key in a unique index.
+    Duplicate = 2,
+    /// The table was dropped.
+    Dropped = 3,
+}
+
+/// Applies a correction. An error fails its entry, like that of a command.
+pub type ApplyCorrection<'a> = &'a mut dyn FnMut(&Correction) -> Result<Corrected, StateMachineError>;

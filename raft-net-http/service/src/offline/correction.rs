@@ -1,0 +1,49 @@
+//! A correction in a line of `replay`. `raftctl table` prints the same form.
+
+use raft_actor::{
+    Encoding,
+    internal::{Corrected, Correction},
+    sessions::SessionOutput,
+};
+use rmp::Marker;
+
+use super::packing::{begin, pack, set_count};
+
+pub(super) const FIELD: &str = "correction";
+
+/// Returns the value of [`FIELD`].
+pub(super) fn packed(Correction { caller, table, key, old, new, .. }: &Correction) -> Vec<u8> {
+    let (caller, table, mut out) = (pack(caller), pack(table), Vec::new());
+    let fields: [(&str, Option<&[u8]>); 5] = [
+        ("caller", Some(&caller)),
+        ("table", Some(&table)),
+        ("key", Some(key)),
+        ("old", old.as_deref()),
+        ("value", new.as_deref()),
+    ];
+    let fields =
+        Vec::from_iter(fields.into_iter().filter_map(|(name, value)| Some([&pack(&name), value?].concat())));
+    set_count(fields.len() as u32, begin(Marker::Map32, &mut out), &mut out);
+    [out, fields.concat()].concat()
+}
+
+/// Returns why a correction has changed nothing.
+pub(crate) fn refusal(corrected: Corrected) -> Option<&'static str> {
+    match corrected {
+        Corrected::Done => None,
+        Corrected::Changed => Some("the row has changed since it was read"),
+        Corrected::Duplicate => Some("another row has the same key in a unique index"),
+        Corrected::Dropped => Some("the table was dropped"),
+    }
+}
+
+/// Returns the name and the value of the field that has the result.
+pub(super) fn result(corrected: Corrected) -> (&'static str, Vec<u8>) {
+    refusal(corrected).map_or_else(|| ("output", pack(&"corrected")), |reason| ("refused", pack(&reason)))
+}
+
+/// Reads the output of a replayed command, if that is a correction.
+pub(super) fn replayed(command: &[u8], output: &[u8]) -> Option<Corrected> {
+    Correction::of_command(command)?;
+    Corrected::of_reply(&Encoding::MessagePack.decode::<SessionOutput<()>>(output).ok()?)
+}

@@ -1,0 +1,171 @@
+//! Describes the tables, and reads their rows without their types, for operators.
+
+use raft_actor::internal::{TableInfo, TableState};
+
+use super::{
+    catalog::Catalog,
+    error::StoreError,
+    key::{Shape, after, row_key},
+    page::Cursor,
+    table::{AnyIndex, AnyTable, Kind, Schema},
+    transaction::View,
+};
+use crate::store_format::Row;
+
+/// A page ends with the row that reaches this size.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// A search for duplicates ends its page after this many entries, even if it has found none.
+const SEARCHED_MAX: usize = 20_000;
+
+/// Which rows a page has.
+pub struct Selection {
+    /// A table or an index.
+    pub name: String,
+    /// The first parts of its key, as an operator types them.
+    pub prefix: Vec<String>,
+    /// Keeps only the rows whose key in a unique index is also that of another row.
+    pub only_duplicates: bool,
+    /// Where the previous page has ended.
+    pub after: Option<Cursor>,
+    /// The maximum number of rows.
+    pub limit: usize,
+}
+
+/// The result of [`View::select`].
+pub struct Selected {
+    /// The table that has the rows.
+    pub table: &'static str,
+    /// The key of each row, as in an export, and its stored value.
+    pub rows: Vec<(Vec<u8>, Vec<u8>)>,
+    /// `None` on the last page.
+    pub next: Option<Cursor>,
+}
+
+/// Why there is no page.
+pub enum SelectError {
+    /// No table or index has the name.
+    Unknown,
+    /// The table or the index has this state, in which its rows are incomplete.
+    Incomplete(TableState),
+    /// The selection does not fit the table.
+    Invalid(String),
+    /// The database has failed.
+    Store(StoreError),
+}
+
+impl From<StoreError> for SelectError {
+    fn from(error: StoreError) -> SelectError {
+        SelectError::Store(error)
+    }
+}
+
+impl Catalog {
+    /// Describes each name in the schema once.
+    pub(super) fn describe(&self, schema: Schema) -> Vec<TableInfo> {
+        let mut all: Vec<TableInfo> = Vec::new();
+        for table in schema.0 {
+            let ((name, kind), index) = (table.identity(), table.as_index().map(AnyIndex::info));
+            let kind: &str = match kind {
+                Kind::Map => "table",
+                Kind::Feed => "feed",
+                Kind::Outbox => "outbox",
+                Kind::Index if index.is_some_and(|it| it.is_unique) => "unique index",
+                Kind::Index => "index",
+                Kind::Sequence => "sequence",
+            };
+            if all.iter().all(|it| it.name != name) {
+                all.push(TableInfo {
+                    name: name.to_owned(),
+                    kind: kind.to_owned(),
+                    table: index.map(|it| it.table.to_owned()),
+                    key: table.types().0.part_names(),
+                    is_correctable: table.is_correctable(),
+                    state: self.state_of(*table),
+                });
+            }
+        }
+        all
+    }
+
+    fn state_of(&self, table: &dyn AnyTable) -> TableState {
+        let name: &str = table.identity().0;
+        match (self.dropped.get(name), table.as_index(), self.indexes.get(name)) {
+            (Some(dropped), ..) if dropped.has_rows => TableState::Dropping { rows: dropped.rows },
+            (Some(_), ..) => TableState::Dropped,
+            (_, Some(index), None) => TableState::Waiting { version: index.info().since },
+            (.., Some(head)) if head.below.is_some() => TableState::Filling { rows: head.rows },
+            (.., Some(head)) if !head.is_ready() => TableState::HasDuplicates { duplicates: head.duplicates },
+            _ => TableState::Ready,
+        }
+    }
+}
+
+impl View<'_> {
+    /// Reads one page for an operator. This is public only for `raft-service`.
+    #[doc(hidden)]
+    pub fn select(&self, selection: &Selection) -> Result<Selected, SelectError> {
+        let source =
+            *self.schema.0.iter().find(|it| it.identity().0 == selection.name).ok_or(SelectError::Unknown)?;
+        let state: TableState = self.catalog()?.state_of(source);
+        if !matches!(state, TableState::Ready | TableState::HasDuplicates { .. }) {
+            return Err(SelectError::Incomplete(state));
+        }
+        let (name, index): (Vec<u8>, _) = (row_key(&selection.name, &()), source.as_index());
+        if selection.only_duplicates && !index.is_some_and(|it| it.info().is_unique) {
+            return Err(SelectError::Invalid(format!("`{}` is no unique index", selection.name)));
+        }
+        let parts: Vec<u8> =
+            source.types().0.parse_prefix(&selection.prefix).map_err(SelectError::Invalid)?;
+        let prefix: Vec<u8> = [&name[..], &parts].concat();
+        let mut last: Vec<u8> = selection.after.as_ref().map_or_default(|it| [&name[..], &it.0].concat());
+        let start: Vec<u8> = prefix.clone().max([&last[..], &[0]].concat());
+        let mut entries = self.raw_scan(&start, Some(&after(prefix)))?.peekable();
+
+        let table = index.and_then(|it| self.schema.named(it.info().table)).unwrap_or(source);
+        let (mut rows, mut bytes, mut searched) = (Vec::new(), 0, 0);
+        while rows.len() < selection.limit
+            && bytes < PAGE_BYTES
+            && searched < SEARCHED_MAX
+            && let Some((key, value)) = entries.next().transpose()?
+        {
+            let next: &[u8] = entries.peek().and_then(|it| it.as_ref().ok()).map_or(&[], |it| &it.0);
+            let row: Option<Row> = match index {
+                // The head of a queue is no event.
+                None if key == name && table.identity().1.is_queue() => None,
+                None => Some((key[name.len()..].to_vec(), value)),
+                Some(index) => {
+                    let own: &[u8] = index.key_of_row(&key[name.len()..]).unwrap_or_default();
+                    let shared: &[u8] = &key[..key.len() - own.len()];
+                    let is_duplicate: bool = last.starts_with(shared) || next.starts_with(shared);
+                    (is_duplicate || !selection.only_duplicates)
+                        .then(|| self.row_of(index, own))
+                        .transpose()?
+                }
+            };
+            bytes += row.as_ref().map_or(0, |(key, value)| key.len() + value.len());
+            rows.extend(row);
+            (last, searched) = (key, searched + 1);
+        }
+        let next: Option<Cursor> = entries.peek().map(|_| Cursor(last.split_off(name.len())));
+        Ok(Selected { table: table.identity().0, rows: exported(table, rows)?, next })
+    }
+
+    fn row_of(&self, index: &dyn AnyIndex, key: &[u8]) -> Result<Row, StoreError> {
+        let value: Option<Vec<u8>> = self.get_raw(&[&row_key(index.info().table, &()), key].concat())?;
+        let missing =
+            || StoreError::new(format!("the function of the index `{}` has changed", index.info().name));
+        Ok((key.to_vec(), value.ok_or_else(missing)?))
+    }
+}
+
+/// Converts the keys to those of an export.
+fn exported(table: &dyn AnyTable, rows: Vec<Row>) -> Result<Vec<Row>, StoreError> {
+    let shape: Shape = table.types().0;
+    let convert = |(stored, value): Row| {
+        let mut key: Vec<u8> = Vec::new();
+        let row: Option<Row> = shape.export(&mut &*stored, &mut key).map(|()| (key, value));
+        row.ok_or_else(|| StoreError::undecodable(table.identity().0, "its key has another type"))
+    };
+    rows.into_iter().map(convert).collect()
+}

@@ -1,0 +1,62 @@
+//! Applies the corrections of operators.
+//!
+//! Only the node that receives a correction checks whether its table is correctable. So a later build replays
+//! it alike, even if that build has withdrawn the permission.
+
+use raft_actor::{
+    LogIndex, StateMachineError,
+    internal::{Corrected, Correction, offline::Tokens},
+};
+
+use super::{
+    error::StoreError,
+    key::row_key,
+    table::{AnyTable, Kind, Schema},
+    transaction::Transaction,
+};
+
+/// Users' log filters name this target.
+const LOG_TARGET: &str = "raft_service::store::correction";
+
+impl Schema {
+    /// Returns the table of a correction, and the stored key of its row.
+    fn row_of(self, correction: &Correction) -> Result<(&'static dyn AnyTable, Vec<u8>), StoreError> {
+        let name: &str = &correction.table;
+        let table = self.0.iter().find(|it| it.identity() == (name, Kind::Map));
+        let table =
+            table.ok_or_else(|| StoreError::new(format!("`Store::TABLES` has no table {name:.80?}")))?;
+        let mut key: Vec<u8> = row_key(name, &());
+        let imported: Option<()> = table.types().0.import(&mut Tokens(&correction.key), &mut key);
+        imported
+            .map(|()| (*table, key))
+            .ok_or_else(|| StoreError::undecodable(name, "its key has another type"))
+    }
+
+    /// Fails unless this build can decode the row before and after a correction.
+    pub(super) fn check_correction(self, correction: &Correction) -> Result<(), StateMachineError> {
+        let (_, key) = self.row_of(correction)?;
+        Ok(correction.old.iter().chain(&correction.new).try_for_each(|value| self.check_row(&key, value))?)
+    }
+}
+
+impl Transaction<'_> {
+    pub(super) fn correct(&mut self, correction: &Correction) -> Result<Corrected, StoreError> {
+        let (table, key) = self.schema.row_of(correction)?;
+        if self.catalog()?.dropped.contains_key(&correction.table) {
+            return Ok(Corrected::Dropped);
+        }
+        // The bytes of equal values differ between replicas, so this compares their digests.
+        let digest = |value: Option<&[u8]>| value.map(|it| self.schema.hash_row(&key, it)).transpose();
+        if digest(self.get_raw(&key)?.as_deref())? != digest(correction.old.as_deref())? {
+            return Ok(Corrected::Changed);
+        }
+        let written =
+            self.set_row(table.identity().0, &key, correction.new.as_deref().map(<[u8]>::to_vec))?;
+        Ok(written.map_or(Corrected::Duplicate, |_| Corrected::Done))
+    }
+}
+
+/// Keys and values are the data of users, so they stay out of the node's log.
+pub(super) fn log(index: LogIndex, Correction { caller, table, .. }: &Correction) {
+    tracing::warn!(target: LOG_TARGET, %index, table, caller, "an operator has corrected a row");
+}
