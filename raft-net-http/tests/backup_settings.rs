@@ -112,9 +112,9 @@ fn the_advice_names_the_newest_backup_of_each_lineage_with_its_size() {
     let settings = load(SMALLEST, &[], &[("restore", place), ("join", "false")]).unwrap();
     let advice = settings.check().unwrap_err().to_string();
     for part in [
-        format!("{} has {} bytes, and {} has {} bytes", name(2021), sizes[2], name(2020), sizes[1]),
-        format!("omits 1 damaged or unreadable file(s), the newest being {}", name(2018)),
-        format!("is: {place}/{} {place}/{}", name(2021), name(2020)),
+        format!("a clock is or was wrong: {place}/{} ({} bytes)", name(2021), sizes[2]),
+        format!("up to entry 7: {place}/{} ({} bytes)", name(2020), sizes[1]),
+        format!("{} is unreadable", name(2018)),
     ] {
         assert!(advice.contains(&part), "{advice}");
     }

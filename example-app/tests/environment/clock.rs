@@ -45,5 +45,5 @@ fn the_newest_backup_is_the_one_with_the_longest_log() {
     cluster.flags.push(format!("--restore={}", share.display()));
     cluster.start(1);
     cluster.wait_for_log(1, "-index9-node1.backup");
-    assert!(cluster.log(1).contains("1 file(s) have a future date"));
+    assert!(cluster.log(1).contains("to 2999-01-01T00:00:00Z, up to entry 9, with a future date"));
 }

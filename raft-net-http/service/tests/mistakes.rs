@@ -19,7 +19,7 @@ async fn serving<S: 'static, M: BatchStateMachine>(
     let server = tokio::spawn(raft.clone().serve(routes));
     act(&raft.settings().address);
     raft.node().shutdown().await;
-    server.await.unwrap();
+    _ = server.await.unwrap();
 }
 
 fn post(address: &str, path: &str, headers: &[&str], body: &str) -> Response {

@@ -65,7 +65,7 @@ async fn send<T: JsonSchema + PartialEq + Serialize + DeserializeOwned + Send + 
     let response =
         exchange(connect(&raft.settings().address), request, &["content-type: application/json"], body);
     raft.node().shutdown().await;
-    server.await.unwrap();
+    _ = server.await.unwrap();
     response.json()
 }
 

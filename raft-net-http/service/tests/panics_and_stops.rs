@@ -135,7 +135,7 @@ async fn after_a_stop_from_code_only_a_second_signal_ends_the_wait_for_requests(
     let serving = tokio::spawn(node.raft.clone().serve(|app| _ = app.route("/", web::to(stop_and_hang))));
     let mut request = connect(&node.address);
     request.write_all(head("GET /", &[]).as_bytes()).unwrap();
-    serving.await.unwrap();
+    _ = serving.await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -224,7 +224,7 @@ async fn idle_visitors_of_a_public_api_leave_connections_for_operators() {
     if let Ok(task) = env::var("CROWDED_TASK") {
         let (data, address): (&Path, &str) = serde_json::from_str(&task).unwrap();
         let builder = Service::builder(Counters::default()).settings(settings(data, &[("address", address)]));
-        builder.start().await.unwrap().with_public_routes("/api").serve(echo_routes).await;
+        _ = builder.start().await.unwrap().with_public_routes("/api").serve(echo_routes).await;
         return;
     }
     let (directory, address) = (tempfile::tempdir().unwrap(), crate::ports::reserve().to_string());

@@ -216,10 +216,10 @@ fn with_local_directories_a_backup_closes_the_gap_of_a_node_and_a_clean_stop_sav
         let nodes = site.operator(1).cluster().map(|it| it.nodes).unwrap_or_default();
         nodes.values().flat_map(|it| &it.status).filter(|it| it.first_index.0 > 40).count() == 2
     });
+    // The last mark of node 3 stands for the times shortly after it.
+    std::thread::sleep(Duration::from_secs(3));
     let missed = now();
     site.write(25);
-    // Marks that are closer together count as exact enough.
-    std::thread::sleep(Duration::from_secs(3));
     site.start(3);
     wait_until(TIMEOUT, "the notice", || {
         site.repeat("status").contains("Node 3: The log archive has a gap before")

@@ -181,7 +181,7 @@ async fn a_new_replica_of_a_store_gets_the_stored_capacity_and_a_renamed_outbox_
     assert_eq!(new.read(|tables| tables.room(Stored::<1>::CHARGES).unwrap()).await.unwrap(), 1);
     for (node, server) in [raft, new].iter().zip(servers) {
         node.node().shutdown().await;
-        server.await.unwrap();
+        _ = server.await.unwrap();
     }
 
     let renamed = store::builder::<Stored<0>>().settings(first).start().await.unwrap();

@@ -117,7 +117,7 @@ async fn no_build_and_no_new_machine_changes_the_stored_state() {
     await_notice(&raft.settings().address, "Snapshots keep the earlier value");
     for (node, server) in [raft, new].iter().zip(servers) {
         node.node().shutdown().await;
-        server.await.unwrap();
+        _ = server.await.unwrap();
     }
 }
 

@@ -56,7 +56,7 @@ impl<S: 'static, M: Auction> Running<S, M> {
 
     async fn stop(self) {
         self.raft.node().shutdown().await;
-        self.server.await.unwrap();
+        _ = self.server.await.unwrap();
     }
 }
 

@@ -72,7 +72,7 @@ async fn drill() {
             eventually(|| (has_acted() == [true; 3]).then_some(()));
         }
         copy.node().shutdown().await;
-        server.await.unwrap();
+        _ = server.await.unwrap();
     }
 }
 

@@ -71,7 +71,7 @@ async fn a_stream_says_behind_only_to_the_reader_of_another_cluster() {
                 assert_eq!(refusal.status, 400, "{wrong}");
             }
             raft.node().shutdown().await;
-            serving.await.unwrap();
+            _ = serving.await.unwrap();
         }
     }
 }
