@@ -17,6 +17,8 @@ mod export;
 mod file;
 mod health;
 mod index;
+#[cfg(all(test, feature = "testkit"))]
+mod index_tests;
 mod key;
 mod key_shapes;
 mod key_words;

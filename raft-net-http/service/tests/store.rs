@@ -7,6 +7,7 @@ mod damage;
 mod deadlines;
 mod failures;
 mod guide;
+mod indexes;
 mod key_shapes;
 mod mixed;
 mod operators;

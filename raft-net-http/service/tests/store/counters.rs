@@ -7,7 +7,8 @@ use raft_actor_testkit::simulation::{Report, mixed};
 use raft_service::{
     ClusterTime, Position,
     store::{
-        AnyTable, OutboxTable, Store, StoreMachine, StoreQueries, StoreResult, Table, Transaction, View,
+        AnyTable, Index, OutboxTable, Store, StoreMachine, StoreQueries, StoreResult, Table, Transaction,
+        View,
     },
 };
 use raft_storage_file::simulation::SimulatedStorage;
@@ -15,6 +16,8 @@ use raft_storage_file::simulation::SimulatedStorage;
 const COUNTS: Table<u8, i64> = Table::new("counts");
 /// These rows make the tree larger than the cache.
 const RECENT: Table<(u8, i64), String> = Table::new("recent");
+const BY_COUNT: Index<(u8, i64), String, (u8, i64)> =
+    RECENT.partial_index("by_count", |key, _| (key.1 > 0).then_some(*key)).since(2);
 const STEADY: OutboxTable<(u8, i64)> = OutboxTable::named("steady", 100_000);
 const FLAKY: OutboxTable<(u8, i64)> = OutboxTable::named("flaky", 100_000);
 
@@ -24,7 +27,8 @@ impl<const HAS_OUTBOXES: bool> Store for Counters<HAS_OUTBOXES> {
     type Command = (u8, Bytes);
     type Output = i64;
     const TABLES: &[&dyn AnyTable] =
-        if HAS_OUTBOXES { &[&COUNTS, &RECENT, &STEADY, &FLAKY] } else { &[&COUNTS, &RECENT] };
+        if HAS_OUTBOXES { &[&COUNTS, &RECENT, &BY_COUNT, &STEADY, &FLAKY] } else { &[&COUNTS, &RECENT] };
+    const VERSION: u32 = if HAS_OUTBOXES { 2 } else { 1 };
     const CACHE_BYTES: usize = 32 << 10;
 
     fn apply(tables: &mut Transaction, at: Position, (key, padding): (u8, Bytes)) -> StoreResult<i64> {
@@ -48,6 +52,9 @@ impl<const HAS_OUTBOXES: bool> StoreQueries for Counters<HAS_OUTBOXES> {
     type Answer = i64;
 
     fn answer(tables: &View, _: ClusterTime, key: u8) -> StoreResult<i64> {
+        if HAS_OUTBOXES && let Ok(scan) = tables.index(BY_COUNT)? {
+            return Ok(scan.prefix(&key).rev().first()?.map_or(0, |((_, count), _)| count));
+        }
         // Ignores errors on purpose.
         Ok(tables.get(COUNTS, &key).ok().flatten().unwrap_or(0))
     }

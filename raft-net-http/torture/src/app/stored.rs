@@ -2,7 +2,9 @@
 
 use raft_service::{
     ClusterTime, Position,
-    store::{AnyTable, FeedTable, OutboxTable, Store, StoreQueries, StoreResult, Table, Transaction, View},
+    store::{
+        AnyTable, FeedTable, Index, OutboxTable, Store, StoreQueries, StoreResult, Table, Transaction, View,
+    },
 };
 use serde_json::Value;
 
@@ -11,6 +13,9 @@ use super::{
 };
 
 const COUNTS: Table<String, u64> = Table::new("counts");
+/// The queries read it, so the checks of their results also check it. An upgrade from 0.1.6 fills it.
+const BY_KEY: Index<String, u64, (String, u64)> =
+    COUNTS.index("by_key", |key, count| (key.clone(), *count)).unique().since(2);
 const VALUES: Table<String, String> = Table::new("values");
 const REMINDERS: Table<(ClusterTime, (String, u64)), ()> = Table::new("reminders");
 const FEED: FeedTable<Change> = FeedTable::new("feed", FEED_CAPACITY as u64);
@@ -22,13 +27,14 @@ pub(super) struct Stored;
 impl Store for Stored {
     type Command = Command;
     type Output = Value;
-    const TABLES: &[&dyn AnyTable] = &[&COUNTS, &VALUES, &REMINDERS, &FEED, &OUTBOX, &AUDIT];
+    const TABLES: &[&dyn AnyTable] = &[&COUNTS, &BY_KEY, &VALUES, &REMINDERS, &FEED, &OUTBOX, &AUDIT];
+    const VERSION: u32 = 2;
 
     fn apply(tables: &mut Transaction, at: Position, command: Command) -> StoreResult<Value> {
         match command {
             Command::Increment { key } => {
                 let count = tables.get(COUNTS, &key)?.unwrap_or(0) + 1;
-                tables.insert(COUNTS, &key, &count)?;
+                tables.try_insert(COUNTS, &key, &count)?.expect("the key is a part of the index");
                 tables.insert(REMINDERS, &(at.time.after(REMIND_AFTER), (key.clone(), count)), &())?;
                 tables.publish(FEED, at, &Change::Incremented(Incremented { key, count }))?;
                 return Ok(Value::from(count));
@@ -82,6 +88,10 @@ impl StoreQueries for Stored {
     fn answer(tables: &View, _: ClusterTime, key: String) -> StoreResult<Value> {
         Ok(match key.as_str() {
             NOTE_KEY => Value::from(tables.get(VALUES, &key)?),
+            // A stale entry would come first.
+            _ if let Ok(scan) = tables.index(BY_KEY)? => {
+                Value::from(scan.prefix(&key).keys()?.next().transpose()?.map_or(0, |(_, count)| count))
+            }
             _ => Value::from(tables.get(COUNTS, &key)?.unwrap_or(0)),
         })
     }
