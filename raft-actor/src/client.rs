@@ -34,7 +34,6 @@ use async_trait::async_trait;
 use tokio::sync::Notify;
 
 use crate::{
-    actors::messages::Reader,
     error::{ClientError, ReadError, SessionError, WriteError, wording::Rejection},
     node::{Consistency, Node, downcast},
     runtime::{Backoff, BoxFuture, Runtime, SharedRuntime, sleep, timeout},
@@ -136,8 +135,8 @@ impl<S: BatchStateMachine> Connection<S> for Node<Sessions<S>> {
             let is_admitted = allowance.is_none_or(|it| it.admits(S::ENCODING, &answer));
             is_admitted.then_some(answer).ok_or_else(answer_too_large)
         };
-        let reader =
-            Reader { takes_view: S::ANSWER_IN_VIEW.is_some(), ..self.client(type_name::<S::Query>()) };
+        let mut reader = self.client(type_name::<S::Query>());
+        reader.takes_view = S::ANSWER_IN_VIEW.is_some();
         self.submit_read(consistency, reader, answer).await?
     }
 }

@@ -239,7 +239,7 @@ pub struct Status {
     /// Whether a restored or recovered cluster can't commit yet, because it raises its counters. This is
     /// public only for the admin routes.
     #[doc(hidden)]
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub raises_counters: bool,
     /// Whether this leader waits at a command that a node has applied before. A skip would lose that write.
     #[serde(default)]

@@ -22,7 +22,6 @@ mod index_tests;
 mod key;
 mod key_shapes;
 mod key_words;
-mod lease;
 #[cfg(all(test, feature = "testkit"))]
 mod lease_tests;
 mod machine;
@@ -32,6 +31,7 @@ mod page;
 mod queue;
 mod queue_copies;
 mod queue_readers;
+mod read_view;
 mod scan;
 mod scrub;
 mod sequence;

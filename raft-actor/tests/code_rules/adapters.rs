@@ -18,6 +18,7 @@ const TRAITS: &str = "StateMachine BatchStateMachine BatchSource Queries Sharded
 /// `BatchStateMachine`. A `BatchSource` has the name of its file, too.
 #[rustfmt::skip]
 const DEFAULTS: &[(&str, &str, &str)] = &[
+    ("Observed SerdeMachine Sessions", "ANSWER_IN_VIEW", "a client asks the store itself, not its wrapper"),
     ("SerdeMachine Standalone Release WithDeadline", "OUTBOXES",
      "only the defaults of `INFO`, `named_outbox` and `acknowledge_outbox` read it"),
     ("SerdeMachine Standalone Release WithDeadline", "clone_for_snapshot",

@@ -1,60 +1,14 @@
-//! The store's own row: the state of each index and of each dropped table, and the floor of the sequences.
-//!
-//! Only entries of the log change it, so all replicas agree. A store that uses none of these has no such row.
+//! Compares the catalog with the declarations of a build, and changes it.
 
-use std::collections::BTreeMap;
+use raft_actor::{Encoding, entry::SnapshotMeta};
 
-use bytes::Bytes;
-use raft_actor::{ClusterTime, Encoding, entry::SnapshotMeta};
-use serde::{Deserialize, Serialize};
-
+pub(super) use super::table::catalog::{CATALOG, Catalog, Dropped, IndexHead};
 use super::{
     error::StoreError,
     key::row_key,
-    table::{AnyIndex, Schema, Table},
+    table::{AnyIndex, Schema},
     transaction::Transaction,
 };
-
-/// The digit is the version of the format.
-pub(super) const CATALOG: Table<(), Catalog> = Table::new("\u{10FFFE}1");
-
-/// Snapshots contain the names of the fields.
-#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Catalog {
-    /// Each sequence continues above this number.
-    pub(super) floor: u64,
-    /// The earliest time of the next step.
-    pub(super) due: ClusterTime,
-    /// The indexes that the store keeps up to date.
-    pub(super) indexes: BTreeMap<String, IndexHead>,
-    pub(super) dropped: BTreeMap<String, Dropped>,
-}
-
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct IndexHead {
-    pub(super) table: String,
-    pub(super) is_unique: bool,
-    /// The rows below this key may still lack their entries.
-    pub(super) below: Option<Bytes>,
-    /// How many rows the steps have read.
-    pub(super) rows: u64,
-    /// The number of entries minus the number of their keys. Only a unique index counts them.
-    pub(super) duplicates: u64,
-}
-
-impl IndexHead {
-    pub(super) fn is_ready(&self) -> bool {
-        self.below.is_none() && self.duplicates == 0
-    }
-}
-
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct Dropped {
-    pub(super) version: u32,
-    pub(super) has_rows: bool,
-    /// How many rows the steps have removed.
-    pub(super) rows: u64,
-}
 
 /// What a declaration asks for once its version is in force.
 pub(super) enum Start {
@@ -63,16 +17,6 @@ pub(super) enum Start {
 }
 
 impl Catalog {
-    /// Returns the time of the next step, if there is one.
-    pub(super) fn next_step(&self) -> Option<ClusterTime> {
-        let fills: bool = self.indexes.values().any(|head| head.below.is_some());
-        (fills || self.dropped.values().any(|it| it.has_rows)).then_some(self.due)
-    }
-
-    pub(super) fn has_dropped(&self, name: &str, until: Option<u32>) -> bool {
-        until.is_some_and(|until| self.dropped.get(name).is_some_and(|it| it.version == until))
-    }
-
     /// Returns the first thing that has not begun, although this version asks for it.
     pub(super) fn next_start(&self, schema: Schema, version: u32) -> Option<Start> {
         schema.0.iter().find_map(|table| {

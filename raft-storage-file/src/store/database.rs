@@ -1,5 +1,7 @@
 //! The redb database, and its commits.
 
+pub(super) mod lease;
+
 use std::{
     collections::VecDeque,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
@@ -15,13 +17,13 @@ use raft_actor::{
 };
 use redb::{Durability, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 
+use self::lease::{Commit, Leases};
 use super::{
     capacities::{CAPACITIES_KEY, Capacities},
     cursor::{Bounds, PageSource, read_page},
     error::StoreError,
     file::StoreFile,
     health::Health,
-    lease::{Commit, Leases},
     size::{Change, Size},
 };
 use crate::store_format::{

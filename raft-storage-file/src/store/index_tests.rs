@@ -246,13 +246,16 @@ fn a_sequence_continues_its_row_and_jumps_after_a_restore_even_if_it_was_never_u
     let next = |tables: &mut Transaction| [tables.next_id(IDS), tables.next_id(IDS), tables.next_id(TICKETS)];
     assert_eq!(write(&mut store, next).map(Result::unwrap), [1001, 1002, 1001]);
     store.machine.raise_counters((1 << 53) - 2).unwrap();
-    let [last, beyond, _] = write(&mut store, next);
-    assert_eq!((last.unwrap(), beyond.is_err()), ((1 << 53) - 1, true));
+    assert_eq!(write(&mut store, |tables| tables.next_id(IDS).unwrap()), (1 << 53) - 1);
+    let beyond = store.machine.write(|tables| Ok(tables.next_id(IDS).map(|_| Vec::new())?));
+    assert!(beyond.unwrap_err().to_string().contains("has no more ids"));
 }
 
 #[test]
 fn a_plain_insert_fails_for_a_table_with_a_unique_index() {
-    let error = write(&mut Standalone::<Build<0>>::new(), |tables| tables.insert(PEOPLE, &1, &person(1)));
+    let mut store = Standalone::<Build<0>>::new();
+    let error =
+        store.machine.write(|tables| Ok(tables.insert(PEOPLE, &1, &person(1)).map(|()| Vec::new())?));
     assert!(error.unwrap_err().to_string().contains("call `try_insert`"));
 }
 

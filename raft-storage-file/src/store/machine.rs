@@ -26,10 +26,10 @@ use super::{
     error::StoreError,
     export::Export,
     key::row_key,
-    lease,
     monitor::Monitor,
     opening::Place,
     queue_readers::QueueReaders,
+    read_view::lend,
     scrub::Scrub,
     size::Size,
     snapshot,
@@ -286,7 +286,7 @@ impl<S: Store> StoreMachine<S> {
         }
         // Writes can fill the disk between two steps of the background work.
         self.monitor.limit_growth(true);
-        database.leases.limit_growth(&self.directory);
+        database.leases.limit_growth(|| self.directory.free_bytes(), self.directory.cache_bytes);
         self.unflushed_batches += 1;
         if self.unflushed_batches > UNFLUSHED_BATCHES_MAX {
             self.unflushed_batches = 0;
@@ -483,7 +483,7 @@ impl<S: Store> Backend for StoreMachine<S> {
     }
 
     fn view(&self, wait_max: Option<Duration>) -> Option<Arc<dyn ReadView>> {
-        Some(lease::lend(&self.latest.database, Schema(S::TABLES), wait_max))
+        Some(lend(&self.latest.database, Schema(S::TABLES), wait_max))
     }
 
     fn roll_back(&mut self) -> Result<(), StateMachineError> {

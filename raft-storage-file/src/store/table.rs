@@ -1,5 +1,7 @@
 //! The declarations of tables.
 
+pub(super) mod catalog;
+
 use std::{
     marker::PhantomData,
     panic::{AssertUnwindSafe, catch_unwind},
@@ -11,9 +13,9 @@ use raft_actor::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 
+use self::catalog::CATALOG;
 pub(super) use self::sealed::{AnyIndex, Declared, IndexInfo, Kind, Queue};
 use super::{
-    catalog::CATALOG,
     error::StoreError,
     key::{Encode, Key, Shape},
 };

@@ -16,16 +16,18 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     capacities::Capacities,
-    catalog::{CATALOG, Catalog},
     cursor::{Cursor, bounds},
-    database::Database,
+    database::{Database, lease::Lease},
     error::StoreError,
     health::Health,
     index::Duplicate,
     key::{Key, Prefix, after, row_key},
-    lease::Lease,
     size::{Change, Size},
-    table::{IndexInfo, Schema, Table, decode_row},
+    table::{
+        IndexInfo, Schema, Table,
+        catalog::{CATALOG, Catalog},
+        decode_row,
+    },
 };
 use crate::store_format::{ROWS, Raw, Row, verified_value, with_checksum};
 

@@ -5,34 +5,32 @@
 //! store can take the rows away from it.
 
 use std::{
-    any::Any,
     collections::VecDeque,
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::Duration,
 };
 
-use raft_actor::{ReadError, internal::ReadView};
+use raft_actor::ReadError;
 use redb::{ReadOnlyTable, ReadableTable};
 
-use super::{
-    cursor::{Bounds, PageSource, read_page},
-    database::{Database, Usage},
-    directory::Directory,
-    error::StoreError,
-    table::Schema,
-    transaction::View,
-    turns::{Ticket, Turns},
+use super::{Database, Usage};
+use crate::{
+    store::{
+        cursor::{Bounds, PageSource, read_page},
+        error::StoreError,
+        turns::{Ticket, Turns},
+    },
+    store_format::{Raw, Row, verified_value},
 };
-use crate::store_format::{Raw, Row, verified_value};
 
 /// The leases of one database.
 #[derive(Default)]
-pub(super) struct Leases {
+pub(in crate::store) struct Leases {
     all: Mutex<Vec<Weak<Lease>>>,
     turns: Arc<Turns>,
 }
 
-pub(super) struct Lease {
+pub(in crate::store) struct Lease {
     /// The error says why the lease has ended.
     held: Mutex<Result<Held, ReadError>>,
     /// `None` if the read never waits for others.
@@ -47,23 +45,9 @@ struct Held {
 }
 
 /// redb reuses no page that these rows need.
-pub(super) struct Commit {
-    pub(super) rows: ReadOnlyTable<Raw, Raw>,
-    pub(super) usage: Usage,
-}
-
-struct Lent(View<'static>, Arc<Lease>);
-
-/// Returns a view of the state after the last batch.
-pub(super) fn lend(
-    database: &Arc<Database>,
-    schema: Schema,
-    wait_max: Option<Duration>,
-) -> Arc<dyn ReadView> {
-    let held = Mutex::new(Ok(Held { database: database.clone(), commit: None }));
-    let lease = Arc::new(Lease { held, ticket: wait_max.map(|it| database.leases.turns.ticket(it)) });
-    database.leases.list().push(Arc::downgrade(&lease));
-    Arc::new(Lent(View::leased(lease.clone(), database, schema), lease))
+pub(in crate::store) struct Commit {
+    pub(in crate::store) rows: ReadOnlyTable<Raw, Raw>,
+    pub(in crate::store) usage: Usage,
 }
 
 impl Leases {
@@ -78,7 +62,7 @@ impl Leases {
     }
 
     /// Must precede each change of the rows. Calls `commit` if a lease still uses the open transaction.
-    pub(super) fn leave_transaction(
+    pub(in crate::store) fn leave_transaction(
         &self,
         commit: impl FnOnce() -> Result<Commit, StoreError>,
     ) -> Result<(), StoreError> {
@@ -93,17 +77,17 @@ impl Leases {
         Ok(())
     }
 
-    pub(super) fn end_all(&self, error: &ReadError) {
+    pub(in crate::store) fn end_all(&self, error: &ReadError) {
         self.live().iter().for_each(|lease| lease.end(error.clone()));
     }
 
     /// Ends the leases during which the file has grown by half of the free space.
-    pub(super) fn limit_growth(&self, directory: &Directory) {
+    pub(in crate::store) fn limit_growth(&self, free_bytes: impl Fn() -> Option<u64>, cache_bytes: usize) {
         let leases: Vec<Arc<Lease>> = self.live();
-        let Some(free) = leases.first().and_then(|_| directory.free_bytes()) else { return };
+        let Some(free) = leases.first().and_then(|_| free_bytes()) else { return };
         for lease in leases {
             if let Ok(Held { database, commit: Some(commit) }) = lease.held()
-                && database.growth_since(commit.usage, directory.cache_bytes).0 > free / 2
+                && database.growth_since(commit.usage, cache_bytes).0 > free / 2
             {
                 let reason = "the node has ended the read, because its disk is almost full; free space, or \
                               read fewer rows";
@@ -114,7 +98,21 @@ impl Leases {
 }
 
 impl Lease {
-    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+    /// Leases the state after the last batch.
+    pub(in crate::store) fn new(database: &Arc<Database>, wait_max: Option<Duration>) -> Arc<Lease> {
+        let held = Mutex::new(Ok(Held { database: database.clone(), commit: None }));
+        let lease = Arc::new(Lease { held, ticket: wait_max.map(|it| database.leases.turns.ticket(it)) });
+        database.leases.list().push(Arc::downgrade(&lease));
+        lease
+    }
+
+    /// Passes the turn on, and returns why the lease has ended, if it has.
+    pub(in crate::store) fn finish(&self) -> Option<ReadError> {
+        self.ticket.iter().for_each(Ticket::leave);
+        self.lock().as_ref().err().cloned()
+    }
+
+    pub(in crate::store) fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         let value = self.fetch(|Held { database, commit }| match commit {
             Some(commit) => database.health.guard(|| verified_value(&commit.rows, key)),
             None => database.get(key),
@@ -138,7 +136,7 @@ impl Lease {
         self.lock().clone().map_err(|error| StoreError::ended(&error))
     }
 
-    fn end(&self, error: ReadError) {
+    pub(in crate::store) fn end(&self, error: ReadError) {
         let mut held = self.lock();
         let earlier: Option<Result<Held, ReadError>> =
             held.is_ok().then(|| std::mem::replace(&mut *held, Err(error)));
@@ -166,20 +164,5 @@ impl PageSource for Lease {
         let bytes: usize = rows.iter().map(|(_, value)| value.len()).sum();
         self.ticket.iter().for_each(|ticket| ticket.count(rows.len().max(1), bytes));
         Ok(rows)
-    }
-}
-
-impl ReadView for Lent {
-    fn state(&self) -> &dyn Any {
-        &self.0
-    }
-
-    fn end(&self, error: ReadError) {
-        self.1.end(error);
-    }
-
-    fn finish(&self) -> Option<ReadError> {
-        self.1.ticket.iter().for_each(Ticket::leave);
-        self.1.lock().as_ref().err().cloned()
     }
 }

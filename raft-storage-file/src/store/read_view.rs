@@ -1,0 +1,36 @@
+//! What the node gets for one read: the tables, and the lease of their rows.
+
+use std::{any::Any, sync::Arc, time::Duration};
+
+use raft_actor::{ReadError, internal::ReadView};
+
+use super::{
+    database::{Database, lease::Lease},
+    table::Schema,
+    transaction::View,
+};
+
+struct Lent(View<'static>, Arc<Lease>);
+
+pub(super) fn lend(
+    database: &Arc<Database>,
+    schema: Schema,
+    wait_max: Option<Duration>,
+) -> Arc<dyn ReadView> {
+    let lease: Arc<Lease> = Lease::new(database, wait_max);
+    Arc::new(Lent(View::leased(lease.clone(), database, schema), lease))
+}
+
+impl ReadView for Lent {
+    fn state(&self) -> &dyn Any {
+        &self.0
+    }
+
+    fn end(&self, error: ReadError) {
+        self.1.end(error);
+    }
+
+    fn finish(&self) -> Option<ReadError> {
+        self.1.finish()
+    }
+}

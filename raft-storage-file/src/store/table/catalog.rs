@@ -1,0 +1,64 @@
+//! The store's own row: the state of each index and of each dropped table, and the floor of the sequences.
+//!
+//! Only entries of the log change it, so all replicas agree. A store that uses none of these has no such row.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use raft_actor::ClusterTime;
+use serde::{Deserialize, Serialize};
+
+use super::Table;
+
+/// The digit is the version of the format.
+pub(in crate::store) const CATALOG: Table<(), Catalog> = Table::new("\u{10FFFE}1");
+
+/// Snapshots contain the names of the fields.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(in crate::store) struct Catalog {
+    /// Each sequence continues above this number.
+    pub(in crate::store) floor: u64,
+    /// The earliest time of the next step.
+    pub(in crate::store) due: ClusterTime,
+    /// The indexes that the store keeps up to date.
+    pub(in crate::store) indexes: BTreeMap<String, IndexHead>,
+    pub(in crate::store) dropped: BTreeMap<String, Dropped>,
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(in crate::store) struct IndexHead {
+    pub(in crate::store) table: String,
+    pub(in crate::store) is_unique: bool,
+    /// The rows below this key may still lack their entries.
+    pub(in crate::store) below: Option<Bytes>,
+    /// How many rows the steps have read.
+    pub(in crate::store) rows: u64,
+    /// The number of entries minus the number of their keys. Only a unique index counts them.
+    pub(in crate::store) duplicates: u64,
+}
+
+impl IndexHead {
+    pub(in crate::store) fn is_ready(&self) -> bool {
+        self.below.is_none() && self.duplicates == 0
+    }
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(in crate::store) struct Dropped {
+    pub(in crate::store) version: u32,
+    pub(in crate::store) has_rows: bool,
+    /// How many rows the steps have removed.
+    pub(in crate::store) rows: u64,
+}
+
+impl Catalog {
+    /// Returns the time of the next step, if there is one.
+    pub(in crate::store) fn next_step(&self) -> Option<ClusterTime> {
+        let fills: bool = self.indexes.values().any(|head| head.below.is_some());
+        (fills || self.dropped.values().any(|it| it.has_rows)).then_some(self.due)
+    }
+
+    pub(in crate::store) fn has_dropped(&self, name: &str, until: Option<u32>) -> bool {
+        until.is_some_and(|until| self.dropped.get(name).is_some_and(|it| it.version == until))
+    }
+}
