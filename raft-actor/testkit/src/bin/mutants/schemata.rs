@@ -65,7 +65,9 @@ fn split(text: &str) -> Vec<String> {
         if parts.len() % 2 == 1 {
             continue;
         }
-        let keyword = line.split_whitespace().find(|word| !word.starts_with("pub") && *word != "async");
+        let is_qualifier =
+            |word: &str| word.starts_with("pub") || word.starts_with("crate::") || word == "async";
+        let keyword = line.split_whitespace().find(|word| !is_qualifier(word));
         if keyword == Some("fn") || line.ends_with("| {\n") {
             end = Some(format!("{}}}", &line[..line.len() - line.trim_start().len()]));
         }
