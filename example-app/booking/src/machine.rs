@@ -170,7 +170,11 @@ fn hold(tables: &mut Transaction, at: Position, customer: String, wanted: NewBoo
         Ok(_) => {}
     }
     // ANCHOR: hold
-    let id = tables.next_id(IDS)?;
+    let mut id = tables.next_id(IDS)?;
+    // An operator may have added a row with this key.
+    while tables.get(BOOKINGS, &id)?.is_some() {
+        id = tables.next_id(IDS)?;
+    }
     let booking = Booking { id, customer, room: room.clone(), from, to, paid: false };
     let row = Row { booking, expires: Some(at.time.after(Duration::from_secs(hold_seconds))) };
     tables.insert(BOOKINGS, &id, &row)?;

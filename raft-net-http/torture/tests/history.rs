@@ -233,10 +233,10 @@ fn with_local_directories_a_backup_closes_the_gap_of_a_node_and_a_clean_stop_sav
         [Ok(site.writes), Ok(site.writes)]
     );
     assert_eq!(site.undo(3, &["--until-time", &before], "before"), Ok(3));
-    assert!(site.undo(3, &["--until-time", &missed], "missed").unwrap_err().contains("no node has noted"));
-    assert!(
-        site.undo(3, &["--until", "30"], "missed").unwrap_err().contains("no readable file has the entries")
-    );
+    for target in [["--until-time", &missed], ["--until", "30"]] {
+        let refusal = site.undo(3, &target, "missed").unwrap_err();
+        assert!(refusal.contains("the archive has a gap: no file has the entries"), "{refusal}");
+    }
     assert!(
         site.run(&["replay", &site.backups(3)]).unwrap_or_else(|it| (it.clone(), it)).1.contains("has a gap")
     );

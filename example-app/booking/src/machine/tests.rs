@@ -1,13 +1,13 @@
 //! Tests the rules on a store without a node.
 
 use raft_service::{
-    ClusterTime, StateMachine,
-    store::{Standalone, StoreResult},
+    ClusterTime, Position, StateMachine,
+    store::{self, AnyTable, Standalone, StoreResult, Transaction},
 };
 
 use super::{
-    BOOKINGS, Command, EXPIRIES_MAX, NewBooking, Refusal, Rooms, Span, WEBHOOK, busy,
-    simulation::check_invariant,
+    BOOKINGS, Booking, Command, EXPIRIES_MAX, NewBooking, Output, Refusal, Rooms, Row, Span, TABLES, WEBHOOK,
+    busy, simulation::check_invariant,
 };
 
 /// Holds the room `a` for ten seconds.
@@ -90,4 +90,27 @@ fn a_restore_reuses_no_id() {
         store.raise_counters(floor);
         assert_eq!(apply(&mut store, 0, hold("ada", id, id + 1)), Ok(id));
     }
+}
+
+#[test]
+fn a_hold_keeps_a_row_that_an_operator_has_added_ahead_of_the_sequence() {
+    struct Added;
+
+    impl store::Store for Added {
+        type Command = Command;
+        type Output = Output;
+        const TABLES: &[&dyn AnyTable] = TABLES;
+        const VERSION: u32 = <Rooms as store::Store>::VERSION;
+
+        fn apply(tables: &mut Transaction, at: Position, command: Command) -> StoreResult<Output> {
+            let booking =
+                Booking { id: 1, customer: "bob".into(), room: "z".into(), from: 1, to: 2, paid: true };
+            tables.insert(BOOKINGS, &1, &Row { booking, expires: None })?;
+            <Rooms as store::Store>::apply(tables, at, command)
+        }
+    }
+
+    let mut store = Standalone::<Added>::new();
+    assert_eq!(store.apply_at(ClusterTime(0), hold("ada", 0, 1)).unwrap().unwrap().id, 2);
+    assert_eq!(store.view().get(BOOKINGS, &1).unwrap().unwrap().booking.customer, "bob");
 }
