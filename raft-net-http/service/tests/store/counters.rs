@@ -17,7 +17,7 @@ const COUNTS: Table<u8, i64> = Table::new("counts");
 /// These rows make the tree larger than the cache.
 const RECENT: Table<(u8, i64), String> = Table::new("recent");
 const BY_COUNT: Index<(u8, i64), String, (u8, i64)> =
-    RECENT.partial_index("by_count", |key, _| (key.1 > 0).then_some(*key)).since(2);
+    RECENT.partial_index("by_count", |key, _| (key.1 > 0).then_some(*key));
 const STEADY: OutboxTable<(u8, i64)> = OutboxTable::named("steady", 100_000);
 const FLAKY: OutboxTable<(u8, i64)> = OutboxTable::named("flaky", 100_000);
 
@@ -28,7 +28,6 @@ impl<const HAS_OUTBOXES: bool> Store for Counters<HAS_OUTBOXES> {
     type Output = i64;
     const TABLES: &[&dyn AnyTable] =
         if HAS_OUTBOXES { &[&COUNTS, &RECENT, &BY_COUNT, &STEADY, &FLAKY] } else { &[&COUNTS, &RECENT] };
-    const VERSION: u32 = if HAS_OUTBOXES { 2 } else { 1 };
     const CACHE_BYTES: usize = 32 << 10;
 
     fn apply(tables: &mut Transaction, at: Position, (key, padding): (u8, Bytes)) -> StoreResult<i64> {
