@@ -7,7 +7,7 @@ sandbox_packages=(systemd systemd-sysv dbus sudo curl iproute2 procps mount ca-c
 kubernetes_version=1.34.3
 macos_target=aarch64-apple-darwin
 # The compiler and the target's standard library must have the same version.
-macos_rust_version=1.96.0
+macos_rust_version=1.100.1
 
 # Runs a program. If a signal ends `.ci/run`, it stops the program, and waits for its cleanup.
 stoppable() {
