@@ -31,10 +31,13 @@ pub use self::authority::{authority_expiry, create, create_for};
 pub use self::files::Certificates;
 
 /// The file with the certificate of the authority.
+#[cfg(feature = "certificates")]
 pub(crate) const AUTHORITY_FILE: &str = "ca.pem";
 /// The file with the certificate of the holder.
+#[cfg(feature = "certificates")]
 pub(crate) const CERTIFICATE_FILE: &str = "cert.pem";
 /// The file with the private key of the holder.
+#[cfg(feature = "certificates")]
 pub(crate) const KEY_FILE: &str = "key.pem";
 
 /// Returns the name in the certificate of a node.
