@@ -27,7 +27,7 @@ fn every_code_block_equals_its_source() {
 #[test]
 fn every_rust_block_names_its_source() {
     let mut problems = Vec::new();
-    for page in pages::book().into_iter().chain([pages::read("README.md")]) {
+    for page in pages::book_and_appendices().into_iter().chain([pages::read("README.md")]) {
         for fence in fences_of(&page.text).into_iter().filter(|fence| fence.language.starts_with("rust")) {
             let is_included = fence.text.lines().all(|line| line.trim().starts_with("{{#include"));
             if fence.source.is_none() && !is_included {
@@ -120,7 +120,7 @@ fn every_link_works_in_the_built_book() {
 fn every_path_in_the_book_exists() {
     let packages = ["docs/", "example-app/", "raft-actor/", "raft-net-http/", "raft-storage-file/"];
     let mut problems = Vec::new();
-    for page in pages::book() {
+    for page in pages::book_and_appendices() {
         for name in names_of(&page.text) {
             let is_path = packages.iter().any(|package| name.text.starts_with(package));
             if is_path && !pages::root().join(&name.text).exists() {
@@ -132,9 +132,9 @@ fn every_path_in_the_book_exists() {
 }
 
 #[test]
-fn only_upgrade_pages_and_format_references_name_old_releases() {
+fn only_upgrade_pages_name_old_releases() {
     // The summary has the titles of the upgrade pages, and a benchmark names the release that it measured.
-    let exempt = ["/operations/upgrade", "-format.md", "/SUMMARY.md", "/benchmarks.md"];
+    let exempt = ["/operations/upgrade", "/SUMMARY.md", "/benchmarks.md"];
     let is_old = |word: &&str| word.starts_with("0.1.") && *word != raft_actor::FRAMEWORK_VERSION;
     let mut problems = Vec::new();
     for page in pages::book().iter().filter(|page| !exempt.iter().any(|part| page.path.contains(part))) {

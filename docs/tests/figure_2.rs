@@ -77,13 +77,13 @@ fn the_page_lists_every_line_of_figure_2_in_order() {
         .flat_map(|(part, count)| (1..=*count).map(move |number| format!("{part} {number}")))
         .collect();
     let listed: Vec<String> =
-        rows(&read("docs/src/contributing/figure-2.md")).into_iter().map(|[line, ..]| line).collect();
+        rows(&read("raft-actor/tests/figure-2.md")).into_iter().map(|[line, ..]| line).collect();
     assert_eq!(listed, expected);
 }
 
 #[test]
 fn every_name_file_and_script_on_the_page_exists() {
-    let rows = rows(&read("docs/src/contributing/figure-2.md"));
+    let rows = rows(&read("raft-actor/tests/figure-2.md"));
     report(rows.iter().filter_map(problem_with).collect());
 }
 
@@ -104,7 +104,7 @@ fn a_row_with_an_unknown_name_is_reported() {
 #[test]
 fn every_script_on_a_page_exists() {
     let mut problems = Vec::new();
-    for page in ["docs/src/contributing/figure-2.md", "docs/src/contributing/testing.md"] {
+    for page in ["raft-actor/tests/figure-2.md", "raft-actor/tests/README.md"] {
         let text = read(page);
         // Names of scripts are sentences with at least four words.
         let names = text.split('`').skip(1).step_by(2).filter(|name| name.matches('-').count() >= 3);

@@ -97,16 +97,9 @@ fn unexpected_output_is_reported() {
 #[test]
 fn every_crate_in_a_manifest_on_a_page_exists() {
     let workspace = read("Cargo.toml").text;
-    let pages = [
-        "tutorial/queue",
-        "tutorial/break-it",
-        "guides/service",
-        "guides/compose",
-        "guides/sqlite",
-        "guides/shards",
-    ];
+    let pages = ["tutorial/queue", "tutorial/break-it", "guides/service", "guides/compose", "guides/shards"];
     let pages = pages.map(|page| format!("docs/src/{page}.md"));
-    for page in pages.iter().map(String::as_str).chain(["README.md"]).map(read) {
+    for page in pages.iter().map(String::as_str).chain(["README.md", "docs/sqlite/README.md"]).map(read) {
         let manifests = fences_of(&page.text).into_iter().filter(|fence| fence.language == "toml");
         let text: String = manifests.map(|fence| fence.text).collect();
         let paths: Vec<&str> = text.split("../raft-actor/").skip(1).collect();

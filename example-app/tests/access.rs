@@ -51,10 +51,7 @@ fn needed(route: &str) -> Role {
 
 /// Returns all routes in the tables of the reference pages, such as `GET /livez`.
 fn routes() -> BTreeSet<String> {
-    let page = concat!(
-        include_str!("../../docs/src/reference/http-api.md"),
-        include_str!("../../docs/src/reference/example-api.md")
-    );
+    let page = concat!(include_str!("../../docs/src/reference/http-api.md"), include_str!("../API.md"));
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `"));
     let codes = rows.flat_map(|row| row.split('|').next().unwrap_or_default().split("`, `"));
     let codes = codes.map(|code| code.trim_end().trim_end_matches('`'));

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::stored::decode_exact;
 
-/// The tags of this release. The page "Wire format" of the book lists them, too.
+/// The tags of this release. `raft-net-http/FORMAT.md` lists them, too.
 pub(crate) mod tag {
     pub(crate) const DECISION: u32 = 1;
     pub(crate) const DIGESTS_REQUEST: u32 = 2;

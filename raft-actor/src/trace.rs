@@ -3,7 +3,7 @@
 //!
 //! [`Trace`] is an [`Observer`] that passes each line to a function that you provide. [`merge`] reads several
 //! traces and sorts their steps by time, and [`TextFormat`] prints the steps as human-readable text.
-//! [`Record`] and the page "Trace format" of the book describe the format of a line.
+//! [`Record`] and `raft-actor/trace-format.md` describe the format of a line.
 //!
 //! # What it costs
 //!

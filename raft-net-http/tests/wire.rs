@@ -479,7 +479,7 @@ fn blocks(text: &str) -> Vec<String> {
 #[test]
 fn the_page_about_the_wire_format_is_correct() {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let page = fs::read_to_string(package.join("../docs/src/reference/wire-format.md")).unwrap();
+    let page = fs::read_to_string(package.join("FORMAT.md")).unwrap();
     let source = fs::read_to_string(package.join("src/wire/mod.rs")).unwrap();
     let shown = blocks(&page);
     for documented in blocks(&source) {

@@ -8,7 +8,7 @@
 //!   repairs, recovers and converts the directory of a stopped node.
 //! * The module `store` keeps the state of an application in typed tables. It needs the feature `store`.
 //! * [`disk`] is the trait for all file access. Tests replace it with a disk in memory.
-//! * The page "File format" of the book describes all files.
+//! * `raft-storage-file/FORMAT.md` describes all files.
 //!
 //! To read the code, follow an entry through `log/`: `file_log` passes a write to the thread of the log, and
 //! `store` carries it out. It encodes the entries as a `frame`, and appends this frame to the newest

@@ -18,7 +18,7 @@ fn statement(sql: &str, parameters: &[Json]) -> statement::Statement {
 
 #[test]
 fn the_page_shows_what_the_program_does() {
-    let page = include_str!("../../src/guides/sqlite.md");
+    let page = include_str!("../README.md");
     let mut bash = session::isolated_bash(env!("CARGO_BIN_EXE_replicated-sqlite"));
     session::check_session(&mut bash, &session::session_of(page));
 }

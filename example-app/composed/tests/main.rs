@@ -13,8 +13,7 @@ use std::path::Path;
 
 #[test]
 fn the_page_shows_what_the_program_does() {
-    let (page, program) =
-        (include_str!("../../../docs/src/guides/composed-example.md"), env!("CARGO_BIN_EXE_composed"));
+    let (page, program) = (include_str!("../README.md"), env!("CARGO_BIN_EXE_composed"));
     let raftctl = Path::new(program).with_file_name("examples/raftctl");
     assert!(raftctl.exists(), "run `cargo test` without `--test`, so that it builds the example `raftctl`");
     session::check_session(

@@ -76,7 +76,7 @@ impl Membership {
     }
 
     /// Returns whether the first release wrote the commands that follow this membership, or the snapshot that
-    /// contains it. The page "File format" of the book describes this layout.
+    /// contains it. `raft-storage-file/FORMAT.md` describes this layout.
     pub fn is_first_layout(&self) -> bool {
         self.version == MARK
     }

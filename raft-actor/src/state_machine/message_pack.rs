@@ -1,7 +1,7 @@
 //! MessagePack that preserves everything that a value serializes, and never drops a field unnoticed.
 //!
 //! The serde layer is our own, because the libraries for self-describing formats read `Some(None)` back as
-//! `None`. `docs/src/reference/file-format.md` describes the format.
+//! `None`. `raft-storage-file/FORMAT.md` describes the format.
 
 mod decoder;
 pub(crate) mod edited;

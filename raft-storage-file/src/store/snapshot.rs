@@ -1,4 +1,4 @@
-//! The snapshot of a store, and its digest. `docs/src/reference/file-format.md` describes the format.
+//! The snapshot of a store, and its digest. `raft-storage-file/FORMAT.md` describes the format.
 
 use std::{
     collections::BTreeSet,

@@ -169,7 +169,7 @@ async fn an_intact_database_ends_the_note_about_damage_and_needs_no_checksums() 
     }
 }
 
-/// Reads the checksums as `docs/src/reference/file-format.md` describes them, and returns how many there are.
+/// Reads the checksums as `raft-storage-file/FORMAT.md` describes them, and returns how many there are.
 fn verify_checksums(database: &[u8], checksums: &[u8]) -> usize {
     let crc = |bytes: &[u8]| crc_fast::checksum(CrcAlgorithm::Crc32Iscsi, bytes) as u32;
     for (number, sector) in (0_u64..).zip(checksums.chunks(512)) {

@@ -1,4 +1,4 @@
-//! The checksum of each page of the database. `docs/src/reference/file-format.md` describes their file.
+//! The checksum of each page of the database. `raft-storage-file/FORMAT.md` describes their file.
 //!
 //! redb never overwrites a page of its last durable commit, and only a new header makes other pages live. So
 //! the file needs to be current only before a header is written. It names the headers that it fits. It is a
