@@ -276,8 +276,8 @@ fn current(page: &str) -> String {
 
 #[test]
 fn every_generated_table_is_current() {
-    for page in PAGES {
-        let path = format!("docs/src/reference/{page}.md");
+    let pages = PAGES.map(|page| format!("docs/src/reference/{page}.md"));
+    for path in pages.into_iter().chain(["example-app/API.md".to_owned()]) {
         assert_current(&path, &current(&read(&path)));
     }
 }

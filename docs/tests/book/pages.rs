@@ -68,18 +68,23 @@ pub(super) fn book() -> Vec<Page> {
     walk("docs/src", &["md"])
 }
 
-/// The pages of the book, and those about formats, examples and tests, which lie beside their code.
+/// The pages of the book, and those about designs, formats, examples and tests, which lie beside their code.
 pub(super) fn book_and_appendices() -> Vec<Page> {
     let appendices = [
+        "docs/deploy/README.md",
         "docs/sqlite/README.md",
         "example-app/API.md",
         "example-app/composed/README.md",
         "example-app/etcd-clients.md",
+        "raft-actor/DESIGN.md",
+        "raft-actor/raft-in-code.md",
         "raft-actor/tests/README.md",
         "raft-actor/tests/figure-2.md",
         "raft-actor/trace-format.md",
+        "raft-net-http/DESIGN.md",
         "raft-net-http/FORMAT.md",
         "raft-net-http/benches/README.md",
+        "raft-storage-file/DESIGN.md",
         "raft-storage-file/FORMAT.md",
     ];
     book().into_iter().chain(appendices.map(read)).collect()

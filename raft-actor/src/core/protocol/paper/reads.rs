@@ -11,7 +11,7 @@
 //! A follower puts its term into a request after the read began. So for this one read, the request proves the
 //! same as the follower's answer to a round. If the two nodes are a quorum, the leader needs no round. The
 //! request can be arbitrarily old, so it confirms no other read and starts no lease.
-//! `docs/src/concepts/guarantees.md` has the whole argument.
+//! `raft-actor/DESIGN.md` has the whole argument.
 //!
 //! # Leases (thesis §6.4.1)
 //!
