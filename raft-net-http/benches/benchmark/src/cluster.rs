@@ -1,6 +1,7 @@
 //! Starts the nodes of a program, and waits for them.
 
 use std::{
+    convert::Infallible,
     ffi::OsString,
     ops::RangeInclusive,
     process::Command,
@@ -8,6 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use raft_actor::types::{ClusterId, NodeId};
 use raft_harness::Processes;
 use raft_service::{
     Client, ConnectOptions,
@@ -20,6 +22,7 @@ use crate::{
     http::{self, Http},
     map::Map,
     program::Program,
+    reports::Api,
     usage,
 };
 
@@ -36,11 +39,14 @@ pub struct Cluster {
     /// The limit of each node's heap, in MiB.
     pub memory_max: Option<u64>,
     pub program: Program,
-    /// The timeouts of a client without TLS.
+    /// Whether an empty voter waits for its cluster, instead of creating one.
+    pub joins: bool,
+    /// The timeouts of a client of the map.
     pub client_config: raft_service::ClientConfig,
     voters: usize,
     agent: ureq::Agent,
     status_clients: Vec<HttpClient>,
+    operator: Operator,
     /// The options of a client, if the nodes use TLS.
     tls: Option<ConnectOptions>,
 }
@@ -59,10 +65,12 @@ impl Cluster {
             members: processes.members(voters),
             memory_max: None,
             program: program.clone(),
+            joins: false,
             client_config: Default::default(),
             voters,
             agent: http::agent(STEP_TIMEOUT),
             status_clients: processes.addresses().into_iter().map(status_client).collect(),
+            operator: Operator::new(&processes.addresses()[..voters], Duration::from_secs(10)),
             tls: None,
             processes,
         }
@@ -75,23 +83,16 @@ impl Cluster {
         Ok(cluster)
     }
 
-    #[cfg(feature = "tls")]
     pub fn enable_tls(&mut self) -> Result {
-        use raft_actor::types::{ClusterId, NodeId};
-
         let directory = self.processes.path("certs");
         let nodes = self.voters().map(|node| (NodeId(node as u64), Vec::new())).collect();
         raft_service::raft_actor_client::certificates::create(&directory, ClusterId(1), &nodes)?;
         for client in &mut self.status_clients {
             *client = client.clone().with_certificates(&directory.join("operator"))?;
         }
+        self.operator = self.operator().with_certificates(&directory.join("operator"))?;
         self.tls = Some(ConnectOptions::default().with_certificates(directory.join("client"))?);
         Ok(())
-    }
-
-    #[cfg(not(feature = "tls"))]
-    pub fn enable_tls(&mut self) -> Result {
-        Err("this build has no TLS; build with `--features tls`".into())
     }
 
     pub fn is_etcd(&self) -> bool {
@@ -137,10 +138,27 @@ impl Cluster {
         Ok(self.processes.spawn(node, command)?)
     }
 
+    /// Stops a node cleanly, and waits until it has exited.
+    pub fn stop(&mut self, node: usize) -> Result {
+        self.processes.send_signal(node, "TERM");
+        match self.processes.wait_for_end(node, STEP_TIMEOUT) {
+            Ok(Some(0)) => Ok(()),
+            end => {
+                Err(format!("the stop of node {node} has given {end:?}\n{}", self.processes.log(node)).into())
+            }
+        }
+    }
+
+    /// Stops the voters that run.
+    pub fn stop_voters(&mut self) -> Result {
+        let running = Vec::from_iter(self.voters().filter(|node| self.processes.running(*node).is_some()));
+        running.into_iter().try_for_each(|node| self.stop(node))
+    }
+
     fn add_node_flags(&self, node: usize, command: &mut Command) {
         command.args(["--node-id", &node.to_string(), "--address", &self.processes.address(node)]);
         command.args(["--members", &self.members, "--data"]).arg(self.processes.data(node));
-        command.arg(format!("--join={}", node > self.voters));
+        command.arg(format!("--join={}", self.joins || node > self.voters));
         if self.tls.is_some() {
             command.arg("--certs").arg(self.processes.path(&format!("certs/node-{node}")));
         }
@@ -160,8 +178,12 @@ impl Cluster {
         Http { agent: self.agent.clone(), address: self.processes.address(node) }
     }
 
+    pub fn url(&self, node: usize) -> String {
+        format!("{}://{}/", if self.tls.is_some() { "https" } else { "http" }, self.processes.address(node))
+    }
+
     pub fn operator(&self) -> Operator {
-        Operator::new(self.addresses(), Duration::from_secs(10))
+        self.operator.clone()
     }
 
     /// Connects to all nodes of the map, in the worst order: the leader comes last.
@@ -173,8 +195,16 @@ impl Cluster {
     /// Connects to these nodes of the map.
     pub async fn client(&self, nodes: &[usize]) -> Result<Client<Map>> {
         let addresses = nodes.iter().map(|node| self.processes.address(*node));
-        let options = self.tls.clone().unwrap_or_else(|| self.client_config.clone().into());
-        Ok(raft_service::connect(addresses, options).await?)
+        Ok(raft_service::connect(addresses, self.client_config.clone()).await?)
+    }
+
+    /// Connects to all nodes of the metering service. The leader comes first, so it gets the queries.
+    pub async fn log_in(&self) -> Result<Client<Api>> {
+        let leader = self.leader()?;
+        let addresses = [vec![leader], self.others(leader)].concat().into_iter();
+        let options = self.tls.clone().unwrap_or_default();
+        let options = options.with_login(async || Ok::<_, Infallible>("t1".to_owned()));
+        Ok(raft_service::connect(addresses.map(|node| self.processes.address(node)), options).await?)
     }
 
     pub fn status(&self, node: usize) -> Result<Value> {

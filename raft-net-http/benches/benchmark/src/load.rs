@@ -1,4 +1,4 @@
-//! Generates the same load for the map, etcd and PostgreSQL.
+//! Generates the same load for the map, etcd and PostgreSQL, and that of the metering service.
 
 use std::{
     fmt::Write,
@@ -15,7 +15,13 @@ use raft_service::{
 };
 
 use crate::{
-    Result, cluster::Cluster, grpc, json_api, map::Map, postgres::Session, program::Program,
+    Result,
+    cluster::Cluster,
+    grpc, json_api,
+    map::Map,
+    postgres::Session,
+    program::Program,
+    reports::{self, Api},
     table::percentile,
 };
 
@@ -32,6 +38,11 @@ pub enum Requests {
     Write(Client<Map>),
     Read(Client<Map>),
     Sharded(ShardClient<Map>),
+    Report {
+        client: Client<Api>,
+        retention: u64,
+    },
+    Latest(Client<Api>),
     Etcd(Vec<grpc::Connection>),
     EtcdRead(Vec<grpc::Connection>),
     /// One session per caller.
@@ -104,6 +115,10 @@ impl Load {
             Requests::Write(client) => client.write(vec![(key, value)]).await?,
             Requests::Read(client) => drop(client.query(key).await?),
             Requests::Sharded(client) => client.write(vec![(key, value)]).await?,
+            Requests::Report { client, retention } => {
+                _ = client.write(reports::plain_write(*retention)).await?
+            }
+            Requests::Latest(client) => drop(client.query(reports::plain_read()).await?),
             Requests::Etcd(all) => all[caller as usize % all.len()].put(&key, &value).await?,
             Requests::EtcdRead(all) => all[caller as usize % all.len()].get(&key).await?,
             Requests::Postgres(all) => all[caller as usize].put(&key, &value).await?,

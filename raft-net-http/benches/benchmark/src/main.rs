@@ -1,6 +1,7 @@
 //! Measures the figures of `docs/src/reference/benchmarks.md` on real processes.
 
 mod cgroup;
+mod chores;
 mod cluster;
 mod commands;
 #[path = "../../../../example-app/src/sharded/store.rs"]
@@ -10,9 +11,11 @@ mod http;
 mod json_api;
 mod load;
 mod map;
+mod metering;
 mod postgres;
 mod program;
 mod proxy;
+mod reports;
 mod rounds;
 mod shards;
 mod table;
@@ -32,9 +35,9 @@ type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + 
 struct Options {
     #[command(subcommand)]
     command: Command,
-    /// Number of times to measure each column, each time on a new cluster
-    #[arg(long, global = true, value_parser = positive(), default_value_t = 5)]
-    rounds: u32,
+    /// Number of times to measure each column, each time on a new cluster [default: 5, but 1 for `features`]
+    #[arg(long, global = true, value_parser = positive())]
+    rounds: Option<u32>,
 }
 
 fn positive() -> RangedI64ValueParser<u32> {
@@ -43,7 +46,8 @@ fn positive() -> RangedI64ValueParser<u32> {
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    match options.command.run(Rounds(options.rounds)) {
+    let rounds = options.rounds.unwrap_or(if let Command::Features(_) = options.command { 1 } else { 5 });
+    match options.command.run(Rounds(rounds)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("the benchmark has failed: {error}");

@@ -9,7 +9,7 @@ use crate::Result;
 /// Gives etcd the default timeouts of raft-actor, which are shorter than its own.
 pub const ETCD_TIMEOUTS: &str = "--heartbeat-interval 50 --election-timeout 300";
 
-/// The number of users of the booking services.
+/// The number of users of the booking and metering services.
 pub const CUSTOMERS: u32 = 1000;
 
 /// Returns the setting `api_users`, in which the user `uN` has the token `tN`.
@@ -33,6 +33,9 @@ pub enum Program {
         groups: u32,
     },
     Booking(PathBuf),
+    Metering {
+        server: &'static str,
+    },
     Etcd,
 }
 
@@ -51,6 +54,7 @@ impl Program {
             | Program::Example(executable)
             | Program::Booking(executable)
             | Program::ShardedExample { executable, .. } => Ok(executable.clone()),
+            Program::Metering { .. } => Ok(env::current_exe()?.with_file_name("metering")),
             Program::Etcd => Ok("etcd".into()),
         }
     }
@@ -77,6 +81,9 @@ impl Program {
                 "--api-users",
                 &customer_tokens(),
             ]),
+            Program::Metering { server } => {
+                command.env("METERING_SERVER", server).args(["--insecure", "--api-users", &customer_tokens()])
+            }
             Program::Etcd => command.args(["--log-level", "error"]),
         };
     }
@@ -92,6 +99,7 @@ impl fmt::Display for Program {
             Program::Baseline(executable) => write!(formatter, "{}", executable.display()),
             Program::Example(_) | Program::ShardedExample { .. } => write!(formatter, "example"),
             Program::Booking(_) => write!(formatter, "booking"),
+            Program::Metering { .. } => write!(formatter, "metering"),
             Program::Etcd => write!(formatter, "etcd"),
         }
     }

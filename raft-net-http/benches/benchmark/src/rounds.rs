@@ -6,7 +6,7 @@ use raft_service::tokio::runtime;
 
 use crate::{
     Result,
-    table::{self, Figures},
+    table::{self, Base, Figures},
     usage,
 };
 
@@ -21,6 +21,16 @@ pub struct Rounds(pub u32);
 impl Rounds {
     /// Prints a column for each variant, and its ratio to the first. Every other round reverses their order.
     pub fn compare<V: Display>(self, variants: &[V], measure: impl AsyncFn(&V) -> Result<Figures>) -> Result {
+        self.compare_with_bases(variants, None, measure)
+    }
+
+    /// With `base`, also compares rows with each other.
+    pub fn compare_with_bases<V: Display>(
+        self,
+        variants: &[V],
+        base: Option<Base>,
+        measure: impl AsyncFn(&V) -> Result<Figures>,
+    ) -> Result {
         let mut results = vec![Vec::new(); variants.len()];
         for round in 1..=self.0 {
             let mut attempt = 1;
@@ -39,7 +49,7 @@ impl Rounds {
         if self.0 > 1 {
             println!("Median and range of {} rounds. A ratio compares within a round.\n", self.0);
         }
-        table::print(&Vec::from_iter(variants.iter().map(V::to_string)), &results);
+        table::print(&Vec::from_iter(variants.iter().map(V::to_string)), &results, base);
         Ok(())
     }
 

@@ -5,16 +5,34 @@ use std::time::Duration;
 /// The label of each row, and its value in one round.
 pub type Figures = Vec<(String, f64)>;
 
+/// Returns the label of the row with which to compare a row.
+pub type Base = fn(&str) -> Option<&'static str>;
+
 /// Prints a column for each variant, and its ratio to the first. `results` has the rounds of each variant.
-pub fn print(variants: &[String], results: &[Vec<Figures>]) {
-    let ratios = String::from_iter(variants[1..].iter().map(|name| format!(" {name} / {} |", variants[0])));
-    println!("| | {} |{ratios}\n|{}", variants.join(" | "), "---|".repeat(2 * variants.len()));
-    for (row, (label, _)) in results[0][0].iter().enumerate() {
-        let values = |variant: usize| results[variant].iter().map(move |round| round[row].1);
-        let ratios = |variant: usize| values(variant).zip(values(0)).map(|(value, first)| value / first);
-        let cells = (0..variants.len()).map(|variant| spread(values(variant).collect()));
-        let cells = cells.chain((1..variants.len()).map(|variant| spread(ratios(variant).collect())));
-        println!("| {label} | {} |", Vec::from_iter(cells).join(" | "));
+/// With `base`, further columns have the ratio to another row.
+pub fn print(variants: &[String], results: &[Vec<Figures>], base: Option<Base>) {
+    let mut titles = variants.to_vec();
+    titles.extend(variants[1..].iter().map(|name| format!("{name} / {}", variants[0])));
+    if base.is_some() {
+        titles.push("Base".into());
+        titles.extend(variants.iter().map(|name| format!("{name} / base")));
+    }
+    println!("| | {} |\n|{}", titles.join(" | "), "---|".repeat(1 + titles.len()));
+    let (rows, all) = (&results[0][0], 0..variants.len());
+    let values = |variant: usize, row: usize| results[variant].iter().map(move |round| round[row].1);
+    let ratios = |above: (usize, usize), below: (usize, usize)| {
+        spread(values(above.0, above.1).zip(values(below.0, below.1)).map(|(a, b)| a / b).collect())
+    };
+    for (row, (label, _)) in rows.iter().enumerate() {
+        let mut cells = Vec::from_iter(all.clone().map(|variant| spread(values(variant, row).collect())));
+        cells.extend(all.clone().skip(1).map(|variant| ratios((variant, row), (0, row))));
+        let base = base.and_then(|base| base(label)).filter(|base| base != label);
+        if let Some(base) = rows.iter().position(|(label, _)| Some(label.as_str()) == base) {
+            cells.push(rows[base].0.clone());
+            cells.extend(all.clone().map(|variant| ratios((variant, row), (variant, base))));
+        }
+        cells.resize(titles.len(), String::new());
+        println!("| {label} | {} |", cells.join(" | "));
     }
 }
 

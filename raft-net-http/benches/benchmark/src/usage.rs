@@ -41,6 +41,11 @@ pub fn disk_space(path: &Path) -> f64 {
     bytes as f64 / f64::from(1 << 20) + entries.map(|entry| disk_space(&entry.path())).sum::<f64>()
 }
 
+pub fn free_bytes(directory: &Path) -> Result<u64> {
+    let disk = rustix::fs::statvfs(directory)?;
+    Ok(disk.f_bavail * disk.f_frsize)
+}
+
 /// Returns the CPU time that the host has withheld from this virtual machine, and all CPU time, in ticks.
 pub fn stolen_and_total() -> Result<(f64, f64)> {
     let stat = fs::read_to_string("/proc/stat")?;

@@ -1,11 +1,18 @@
 //! `bookings`: the booking example, compared with the same service on PostgreSQL.
 
-use std::{env, fmt, net::TcpStream, path::PathBuf, process::Command, time::Duration};
+use std::{
+    env, fmt,
+    net::TcpStream,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
 
 use clap::{Args, ValueEnum};
 use raft_harness::{Processes, poll};
 use serde_json::json;
 
+use super::soak;
 use crate::{
     Result,
     cluster::Cluster,
@@ -36,6 +43,12 @@ pub struct Bookings {
     /// Minimum number of bookings before the first row. With the default, almost every page is full
     #[arg(long, default_value_t = 30_000)]
     fill: u32,
+    /// Soak one build instead: write holds of one minute for this long, and then time the chores
+    #[arg(long, value_parser = positive(), conflicts_with_all = ["only", "rows", "seconds", "fill"])]
+    minutes: Option<u32>,
+    /// Writes per second of the soak [default: full speed]
+    #[arg(long, value_parser = positive(), requires = "minutes")]
+    rate: Option<u32>,
 }
 
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
@@ -61,12 +74,21 @@ impl Row {
     }
 
     fn run(self, url: &str, seconds: u32) -> Result<Outcome> {
-        // A repeated seed would repeat the keys, and so measure retries.
-        let (reads, seed) = (self.reads_percent, fastrand::u32(..));
-        let requests = include_str!("bookings.lua");
-        let script = format!("local customers, reads, seed = {CUSTOMERS}, {reads}, {seed}\n{requests}");
-        wrk::run_on(self.connections, url, &script, seconds)
+        wrk::run_on(self.connections, url, &script(self.reads_percent, 3600), seconds)
     }
+}
+
+fn script(reads_percent: u32, hold_seconds: u32) -> String {
+    let requests = include_str!("bookings.lua");
+    format!("local customers, reads, hold_seconds = {CUSTOMERS}, {reads_percent}, {hold_seconds}\n{requests}")
+}
+
+fn start(executable: &Path) -> Result<Cluster> {
+    let cluster = Cluster::started(&Program::Booking(executable.to_owned()), "")?;
+    cluster.retry(|| cluster.http(1).post_json("/raft/v1/init", &json!({})))?;
+    // The indexes begin with their version, just after the creation.
+    cluster.retry(|| cluster.http(1).get("/rooms/a/availability?from=0&to=1"))?;
+    Ok(cluster)
 }
 
 enum Side {
@@ -86,6 +108,10 @@ impl fmt::Display for Side {
 
 impl Bookings {
     pub fn run(&self, rounds: Rounds) -> Result {
+        if let Some(minutes) = self.minutes {
+            let [executable] = &self.booking[..] else { return Err("a soak takes one `--booking`".into()) };
+            return soak::run(start(executable)?, &script(0, 60), minutes, self.rate);
+        }
         let mut sides = Vec::from_iter((self.only != Some(System::RaftActor)).then_some(Side::Postgres));
         for path in self.booking.iter().filter(|_| self.only != Some(System::Postgres)) {
             let executable = path.canonicalize().map_err(|error| {
@@ -98,15 +124,11 @@ impl Bookings {
         }
         rounds.compare(&sides, async |side| match side {
             Side::Postgres => self.measure_postgres().await,
-            Side::Ours { executable, .. } => self.measure_ours(Program::Booking(executable.clone())),
+            Side::Ours { executable, .. } => self.measure_ours(&start(executable)?),
         })
     }
 
-    fn measure_ours(&self, program: Program) -> Result<Figures> {
-        let cluster = Cluster::started(&program, "")?;
-        cluster.retry(|| cluster.http(1).post_json("/raft/v1/init", &json!({})))?;
-        // The indexes begin with their version, just after the creation.
-        cluster.retry(|| cluster.http(1).get("/rooms/a/availability?from=0&to=1"))?;
+    fn measure_ours(&self, cluster: &Cluster) -> Result<Figures> {
         let (url, mut figures) =
             (|| cluster.leader().map(|leader| cluster.http(leader).url("/")), Figures::new());
         self.fill(&url()?)?;

@@ -5,17 +5,16 @@ mod bookings;
 mod copies;
 mod counts;
 mod delay;
-mod export;
 mod failover;
+mod features;
 mod idle;
-mod json;
-mod keys;
 mod large_state;
 mod leases;
 mod lone;
 mod moves;
 mod panic;
 mod scale;
+mod soak;
 mod throughput;
 mod watch;
 
@@ -25,6 +24,8 @@ use crate::{Result, rounds::Rounds};
 
 #[derive(Subcommand)]
 pub enum Command {
+    /// Every interface, feature and chore on a service with the store and a login, at two sizes. Needs wrk
+    Features(features::Features),
     /// Writes and reads of the Rust client, compared with etcd over gRPC and with PostgreSQL
     Writes(throughput::Writes),
     /// One write at a time, compared with an fsync and two round trips
@@ -33,14 +34,8 @@ pub enum Command {
     Counts(counts::Counts),
     /// How often a write copies its value. Needs valgrind
     Copies(copies::Copies),
-    /// One JSON request per write, compared with another build. Needs wrk
-    Json(json::Json),
-    /// JSON writes with an idempotency key, compared with none, and the memory of a key. Needs wrk
-    Keys(keys::Keys),
     /// The booking example, compared with the same service on PostgreSQL. Needs wrk
     Bookings(bookings::Bookings),
-    /// Writes with TLS, compared with none
-    Tls(throughput::Tls),
     /// Writes with the log archive, compared with none, and its bytes per write
     Archive(throughput::Archive),
     /// Writes to few and to many groups
@@ -63,8 +58,6 @@ pub enum Command {
     Move(moves::Move),
     /// A backup of the example's shards during writes and moves, and its restore on other nodes
     Backup(backup::Backup),
-    /// The time and the memory of `import` and `export`, compared with ten times the data. Needs prlimit
-    Export(export::Export),
     /// Writes, memory and delays while clients watch a key of the example, compared with etcd. Needs wrk
     Watch(watch::Watches),
     /// How late a lease of the example expires if the leader is killed, compared with etcd
@@ -74,14 +67,12 @@ pub enum Command {
 impl Command {
     pub fn run(&self, rounds: Rounds) -> Result {
         match self {
+            Command::Features(command) => command.run(rounds),
             Command::Writes(command) => command.run(rounds),
             Command::Lone(command) => command.run(rounds),
             Command::Counts(command) => command.run(rounds),
             Command::Copies(command) => command.run(rounds),
-            Command::Json(command) => command.run(rounds),
-            Command::Keys(command) => command.run(rounds),
             Command::Bookings(command) => command.run(rounds),
-            Command::Tls(command) => command.run(rounds),
             Command::Archive(command) => command.run(rounds),
             Command::Groups(command) => command.run(rounds),
             Command::Scale(command) => command.run(rounds),
@@ -93,7 +84,6 @@ impl Command {
             Command::Idle(command) => rounds.repeat(async || command.measure()),
             Command::Move(command) => rounds.repeat(async || command.measure().await),
             Command::Backup(command) => rounds.repeat(async || command.measure().await),
-            Command::Export(command) => command.run(rounds),
             Command::Watch(command) => command.run(rounds),
             Command::Leases(command) => command.run(rounds),
         }

@@ -1,4 +1,4 @@
-//! `writes`, `tls`, `archive` and `groups`: the throughput of the Rust client.
+//! `writes`, `archive` and `groups`: the throughput of the Rust client.
 
 use std::{fs, sync::Arc, time::Duration};
 
@@ -61,29 +61,6 @@ impl Writes {
             figures.extend(point("reads", cluster, &load.reads()?, *in_flight, self.seconds).await?);
         }
         Ok(figures)
-    }
-}
-
-#[derive(Args)]
-pub struct Tls {
-    /// Number of concurrent writes
-    #[arg(long, value_parser = positive(), default_value_t = 256)]
-    in_flight: u32,
-    /// Duration of each measurement
-    #[arg(long, value_parser = positive(), default_value_t = 3)]
-    seconds: u32,
-}
-
-impl Tls {
-    pub fn run(&self, rounds: Rounds) -> Result {
-        rounds.compare(&["none", "TLS"], async |variant| {
-            let mut cluster = Cluster::new(&Program::Plain, 3, "");
-            if *variant == "TLS" {
-                cluster.enable_tls()?;
-            }
-            cluster.start_voters()?;
-            measure(Some(&cluster), &Load::writes(&cluster).await?, &[self.in_flight], self.seconds).await
-        })
     }
 }
 

@@ -1,0 +1,102 @@
+//! The tables of the metering service.
+
+use raft_service::{
+    ClusterTime, Position,
+    store::{
+        self, AnyTable, FeedTable, Index, OutboxTable, Store, StoreQueries, StoreResult, Table, Transaction,
+        View,
+    },
+};
+
+use crate::metering::{Account, Command, Latest, Output, Queue, Report, Usage};
+
+/// The tenant, and the number of its event.
+type Key = (String, u64);
+
+store::tables! {
+    const ACCOUNTS: Table<String, Account> = Table::new("accounts");
+    const EVENTS: Table<Key, Usage> = Table::new("events");
+    const BY_KIND: Index<Key, Usage, (String, String)> =
+        EVENTS.partial_index("kinds", |(tenant, _), row| Some((tenant.clone(), row.kind.clone()?)));
+    const BY_SUBJECT: Index<Key, Usage, String> =
+        EVENTS.partial_index("subjects", |_, row| row.kind.is_some().then(|| row.subject.clone()));
+    const LIVE: FeedTable<Usage> = FeedTable::new("live", 100_000);
+    const BILLING: OutboxTable<Usage> = OutboxTable::named("billing", 100_000);
+}
+
+const PAGE_ROWS: usize = 20;
+
+pub struct Metering;
+
+impl Store for Metering {
+    type Command = Command;
+    type Output = Output;
+    const TABLES: &[&dyn AnyTable] = TABLES;
+
+    fn apply(tables: &mut Transaction, at: Position, command: Command) -> StoreResult<Output> {
+        match command {
+            Command::Record(report) => record(tables, at, report),
+            Command::Erase { tenant } => erase(tables, tenant),
+            Command::Panic => panic!("the benchmark needs a command that fails"),
+        }
+    }
+
+    fn is_retryable(output: &Output) -> bool {
+        output.is_none()
+    }
+
+    fn erased_outputs(command: &Command) -> Option<impl Fn(&Output) -> bool> {
+        let Command::Erase { tenant } = command else { return None };
+        Some(move |output: &Output| output.as_ref().is_some_and(|it| it.tenant == *tenant && it.events > 0))
+    }
+}
+
+impl StoreQueries for Metering {
+    type Query = Latest;
+    type Answer = Vec<Usage>;
+
+    fn answer(tables: &View, _: ClusterTime, query: Latest) -> StoreResult<Vec<Usage>> {
+        latest(tables, &query)
+    }
+}
+
+fn record(tables: &mut Transaction, at: Position, report: Report) -> StoreResult<Output> {
+    let Report { tenant, retention, queue, events } = report;
+    let account = tables.get(ACCOUNTS, &tenant)?;
+    let mut account = account.unwrap_or_else(|| Account { tenant: tenant.clone(), events: 0, quantity: 0 });
+    match (queue, events.last()) {
+        (Some(Queue::Feed), Some(event)) => _ = tables.publish(LIVE, at, event)?,
+        (Some(Queue::Outbox), Some(event)) if tables.enqueue(BILLING, at, event)?.is_err() => {
+            return Ok(None);
+        }
+        _ => {}
+    }
+    for event in events {
+        tables.insert(EVENTS, &(tenant.clone(), account.events), &event)?;
+        if let Some(expired) = account.events.checked_sub(retention) {
+            tables.remove(EVENTS, &(tenant.clone(), expired))?;
+        }
+        account.events += 1;
+        account.quantity += event.quantity;
+    }
+    tables.insert(ACCOUNTS, &tenant, &account)?;
+    Ok(Some(account))
+}
+
+fn erase(tables: &mut Transaction, tenant: String) -> StoreResult<Output> {
+    let keys: Vec<Key> = tables.scan(EVENTS).prefix(&tenant).keys()?.collect::<StoreResult<_>>()?;
+    keys.iter().try_for_each(|key| tables.remove(EVENTS, key).map(drop))?;
+    tables.remove(ACCOUNTS, &tenant)?;
+    Ok(Some(Account { tenant, events: 0, quantity: 0 }))
+}
+
+pub fn latest(tables: &View, Latest { tenant, kind }: &Latest) -> StoreResult<Vec<Usage>> {
+    let page = match kind {
+        None => tables.scan(EVENTS).prefix(tenant).rev().page(None, PAGE_ROWS)?,
+        Some(kind) => {
+            let by_kind = tables.index(BY_KIND)?.expect("an index without `since` is ready");
+            by_kind.prefix(tenant).prefix(kind).rev().page(None, PAGE_ROWS)?
+        }
+    };
+    Ok(page.rows.into_iter().map(|(_, row)| row).collect())
+}
