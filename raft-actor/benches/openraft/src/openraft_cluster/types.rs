@@ -5,7 +5,9 @@ use std::fmt;
 use bytes::Bytes;
 use openraft::{
     Entry, EntryPayload, RaftTypeConfig, Vote,
-    impls::{BoxedErrorSource, InlineBatch, OneshotResponder, leader_id_adv::LeaderId},
+    impls::{
+        BoxedErrorSource, ChangeMembers, InlineBatch, Membership, OneshotResponder, leader_id_adv::LeaderId,
+    },
     vote::RaftLeaderId,
 };
 use openraft_rt_tokio::TokioRuntime;
@@ -42,7 +44,9 @@ impl RaftTypeConfig for Types {
     type Term = u64;
     type LeaderId = LeaderId<u64, u64>;
     type Vote = Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Command, u64, ()>;
+    type Membership = Membership<u64, ()>;
+    type MembershipEdit = ChangeMembers<u64, ()>;
+    type Payload = EntryPayload<Command, Self::Membership>;
     type Entry = Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
     type AsyncRuntime = TokioRuntime;
     type Responder<T>
