@@ -103,8 +103,8 @@ fn the_leader_of_another_cluster_does_not_count_as_added() {
     other.start(2);
     (0..20).for_each(|_| write(&other, 2));
     // The other cluster has the longer log and member list. It accepts connections from its own node 1.
-    for learner in ["1", "5"] {
-        run(&other, &["member", "add", learner, &other.address(1), "--learner"]);
+    for (learner, address) in [("1", other.address(1)), ("5", crate::ports::reserve().to_string())] {
+        run(&other, &["member", "add", learner, &address, "--learner"]);
     }
     run(&cluster, &["member", "add", "2", &address, "--no-wait"]);
     wait_until(TIMEOUT, "node 2 to be recognized", || {

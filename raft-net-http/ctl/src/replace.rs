@@ -5,7 +5,8 @@ use std::{io::Write, sync::OnceLock};
 use clap::ArgMatches;
 use raft_actor::{shards::MAP_GROUP, types::NodeId};
 use raft_actor_client::{
-    Cluster, HealthReport, Operator, changes::MembersChange, groups::count_of_groups, status::Members,
+    Cluster, HealthReport, Operator, changes::MembersChange, groups::count_of_groups,
+    internal::is_same_address, status::Members,
 };
 
 use crate::{
@@ -173,8 +174,9 @@ fn plan(
     let has_taken_over: bool = has_vote && members.addresses.get(&new).is_some_and(|known| known == address);
     let priorities = members.priorities.get(&old).map(|priority| (new, *priority)).into_iter().collect();
     let learners = (!has_taken_over).then(|| (new, address.to_owned())).into_iter().collect();
+    let force: bool = members.addresses.get(&old).is_some_and(|known| is_same_address(known, address));
     Ok([
-        MembersChange { learners, ..MembersChange::default() },
+        MembersChange { learners, force, ..MembersChange::default() },
         MembersChange { priorities, ..MembersChange::default() },
         MembersChange { promote, remove: vec![old], ..MembersChange::default() },
     ])

@@ -46,7 +46,8 @@ pub struct MembersChange {
     #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "by_node")]
     pub priorities: BTreeMap<NodeId, u8>,
     /// Whether to make the change even if too few of the remaining voters seem to work. The leader still
-    /// rejects it if they have not answered for a while.
+    /// rejects it if they have not answered for a while. This also lets a new node have the address of the
+    /// member that it will replace.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
 }

@@ -5,7 +5,10 @@ pub use crate::certificates::files::ClientCertificates;
 pub use crate::{
     describe::{story, words},
     login::{LOGIN_PATH, LoginAccepted, OPENAPI_PATH},
-    parse::text::{decode_text, without_mark},
+    parse::{
+        address::is_same_address,
+        text::{decode_text, without_mark},
+    },
     paths::*,
 };
 

@@ -7,7 +7,10 @@ use raft_actor::{
     internal::ProblemKind, membership::MembershipChange, node::AnyNode, shards::MAP_GROUP, status::Cause,
     types::NodeId,
 };
-use raft_actor_protocol::{ApiError, Cluster, changes::MembersChange, error::ErrorKind, status::Members};
+use raft_actor_protocol::{
+    ApiError, Cluster, Placeholder, changes::MembersChange, error::ErrorKind, internal::is_same_address,
+    status::Members,
+};
 
 use crate::{
     answer::{Answer, Failure, change_error, parse},
@@ -28,6 +31,9 @@ pub(crate) async fn change(target: Target, body: Bytes) -> Answer<Members> {
         }
     }
     let member = target.member().await?;
+    if !request.force {
+        check_addresses(&member.members, &request)?;
+    }
     if member.id == target.shared.process.id() {
         return Ok(web::Json(carry_out(&target.local()?.node, request).await?));
     }
@@ -45,6 +51,26 @@ pub(crate) async fn carry_out(node: &Arc<dyn AnyNode>, request: MembersChange) -
         let _ = node.catch_up().await;
     }
     Ok(Members::new(&node.status().await))
+}
+
+/// Returns an error if a new node has the address of a member that keeps it. That node would never respond.
+fn check_addresses(members: &Members, change: &MembersChange) -> Result<(), ApiError> {
+    let added = [&change.voters, &change.witnesses, &change.learners].into_iter().flatten();
+    let is_real = |node: &NodeId| Placeholder::of(*node).is_none();
+    let stays = |node: &NodeId| {
+        is_real(node) && !change.remove.contains(node) && !change.addresses.contains_key(node)
+    };
+    for (node, address) in added.filter(|(node, _)| is_real(node) && !members.addresses.contains_key(node)) {
+        let mut kept = members.addresses.iter().filter(|(other, _)| stays(other));
+        if let Some((other, _)) = kept.find(|(_, known)| is_same_address(known, address)) {
+            let message = format!(
+                "node {other} already has the address {address}; use another address, or run `raftctl member \
+                 replace {other} {node} {address}`"
+            );
+            return Err(ApiError::new(ErrorKind::Conflict, message));
+        }
+    }
+    Ok(())
 }
 
 /// Returns an error if too few voters would work after a change, so that the cluster would stop. The leader

@@ -200,3 +200,8 @@ fn check_name(host: &str) -> Result<(), &'static str> {
     }
     Ok(())
 }
+
+/// Returns whether two texts are spellings of one address.
+pub fn is_same_address(one: &str, other: &str) -> bool {
+    matches!((Address::parse(one), Address::parse(other)), (Ok(one), Ok(other)) if one.is_same(&other))
+}

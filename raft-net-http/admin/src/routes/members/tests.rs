@@ -30,3 +30,15 @@ fn a_voter_without_its_data_does_not_count_although_it_heals_by_itself() {
     };
     assert_eq!(["storage", "lost_data", "self_repair"].map(is_accepted), [true, false, false]);
 }
+
+#[test]
+fn a_new_node_gets_the_address_of_a_member_only_if_that_member_gives_it_up() {
+    let members = Members { addresses: [(NodeId(1), "a:1".to_owned())].into(), ..Members::default() };
+    let is_accepted = |change| check_addresses(&members, &from_value(change).unwrap()).is_ok();
+    for kind in ["voters", "witnesses", "learners"] {
+        assert!(!is_accepted(json!({ kind: { "2": "A:1" } })));
+        assert!(is_accepted(json!({ kind: { "2": "a:2" } })) && is_accepted(json!({ kind: { "1": "a:1" } })));
+        assert!(is_accepted(json!({ kind: { "2": "a:1" }, "remove": [1] })));
+        assert!(is_accepted(json!({ kind: { "2": "a:1" }, "addresses": { "1": "b:1" } })));
+    }
+}
