@@ -8,6 +8,7 @@ mod bad_builds;
 mod clients;
 mod cluster_command;
 mod compaction;
+mod dashboard;
 #[cfg(target_os = "linux")]
 mod environment;
 mod health;

@@ -49,6 +49,8 @@ pub(crate) struct Survey {
     pub(crate) health: Health,
     /// Replaces the verdict if the node that has asked was removed or replaced, and so lacks responses.
     removal: Option<Summary>,
+    /// The node that has asked, if it reaches no other node and can't work alone.
+    isolated: Option<NodeId>,
 }
 
 impl Survey {
@@ -88,6 +90,10 @@ impl Survey {
         self.health.groups.iter().filter_map(newest).collect()
     }
 
+    pub(crate) fn is_isolated(&self) -> bool {
+        self.isolated.is_some()
+    }
+
     pub(crate) fn address(&self, node: NodeId) -> String {
         self.addresses.get(&node).cloned().unwrap_or_default()
     }
@@ -98,6 +104,15 @@ impl Survey {
             (report.summary, *summary) = (removal.clone(), removal.to_string());
             report.problems.clear();
             report.groups.clear();
+        }
+        if let Some(node) = self.isolated.filter(|_| self.removal.is_none()) {
+            let advice: String = format!(
+                "Node {node} reaches no other node, so it may be the one that is cut off. Ask another node \
+                 first. {}",
+                report.summary.advice
+            );
+            report.summary.advice = advice.trim_end().to_owned();
+            *summary = report.summary.to_string();
         }
         report.framework_versions =
             self.evidence.iter().map(|(node, it)| (*node, it.framework_version.clone())).collect();
@@ -204,6 +219,10 @@ impl Survey {
         }
         self.health = Health::of(&self.evidence);
         self.removal = self.removal_of(asked).or_else(|| self.replacement_of(asked));
+        let groups = || self.health.groups.values();
+        let is_stuck: bool =
+            groups().any(|it| it.members.contains(asked)) && !groups().any(|it| it.is_writable);
+        self.isolated = (is_stuck && self.evidence.len() == 1 && self.statuses.len() > 1).then_some(asked);
     }
 
     /// Returns the verdict for a process whose id belongs to a working member with another disk.

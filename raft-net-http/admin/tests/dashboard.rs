@@ -2,16 +2,12 @@
 
 mod overview;
 
-use std::{
-    ops::Deref,
-    thread,
-    time::{Duration, Instant},
-};
+use std::ops::Deref;
 
 use raft_harness::browser;
 use serde_json::json;
 
-use crate::support::{Nodes, PATIENCE, Queue};
+use crate::support::{Nodes, Queue};
 
 /// A browser with methods for the dashboard.
 struct Browser(browser::Browser);
@@ -33,47 +29,9 @@ impl Browser {
         self.command("url", &json!({ "url": format!("http://{address}/raft/") }));
     }
 
-    fn resize(&self, width: u32) {
-        let size = json!({ "width": width, "height": 900, "deviceScaleFactor": 2, "mobile": true });
-        let command = json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": size });
-        self.command("goog/cdp/execute", &command);
-    }
-
     /// Waits until the headline starts with these words.
     fn wait_for_headline(&self, start: &str) {
         self.wait_for_text("h1", start);
-    }
-
-    #[track_caller]
-    fn wait_for_text(&self, selector: &str, start: &str) {
-        let until = Instant::now() + PATIENCE;
-        loop {
-            let headline = self.run(&format!("return document.querySelector('{selector}')?.textContent"));
-            if headline.as_str().is_some_and(|headline| headline.starts_with(start)) {
-                return;
-            }
-            assert!(Instant::now() < until, "{selector} is {headline}, but should start with {start:?}");
-            thread::sleep(Duration::from_millis(50));
-        }
-    }
-
-    /// Presses a key. WebDriver has a character for each key that writes no text.
-    fn press(&self, key: &str) {
-        let press = ["keyDown", "keyUp"].map(|kind| json!({ "type": kind, "value": key }));
-        self.command("actions", &json!({ "actions": [{ "type": "key", "id": "keys", "actions": press }] }));
-    }
-
-    /// Presses the tabulator until the element with the focus has this name.
-    fn tab_to(&self, name: &str) {
-        for _ in 0..50 {
-            self.press("\u{e004}");
-            let focus =
-                "const e = document.activeElement; return e.getAttribute('aria-label') ?? e.textContent";
-            if self.run(focus).as_str().is_some_and(|focus| focus.starts_with(name)) {
-                return;
-            }
-        }
-        panic!("the keyboard does not reach {name:?}");
     }
 
     /// Checks that the page has only talked to its own node, and that nothing went wrong.
@@ -115,10 +73,7 @@ fn a_browser_shows_what_happens_and_a_keyboard_is_enough_to_change_the_leader() 
     nodes.stop(next);
     let last = nodes.leader();
     browser.wait_for_headline(&format!("Node {last} leads. Node {next} does not respond."));
-    let story = browser.run("return document.querySelector('#story').textContent");
-    // The only vote can come from the node that stops, whose last events may never reach the page.
-    let tells = |what| story.as_str().is_some_and(|story| story.contains(&format!("Node {last} {what}")));
-    assert!(tells("won") || tells("became the leader"), "{story}");
+    browser.wait_for_part("#story", &format!("Node {last} won term"));
 
     browser.resize(420);
     let sizes = browser.run("return [innerWidth, document.documentElement.scrollWidth]");

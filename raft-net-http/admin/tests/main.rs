@@ -8,5 +8,6 @@ mod events;
 mod groups;
 mod health;
 mod metrics;
+mod story;
 
 use raft_harness::in_process as support;

@@ -104,6 +104,7 @@ fn watch_prints_an_election_even_if_its_node_stops() {
         text.clear();
     };
     wait_for(&format!("node {leader}  is leader in term"));
+    wait_for("  history  Node ");
     nodes.stop(leader);
     wait_for("is leader in term");
     drop(output);

@@ -3,12 +3,16 @@
 use std::{
     io::{BufRead, BufReader},
     process::{ChildStdout, Command, Stdio},
+    time::Duration,
 };
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::{ports, process::Process};
+use crate::{poll, ports, process::Process};
+
+/// How long to wait for a text. This is long enough for a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A browser without a window. `chromedriver` controls it over HTTP:
 /// <https://www.w3.org/TR/webdriver2/#endpoints>.
@@ -62,6 +66,60 @@ impl Browser {
     /// Runs a script in the page, and returns its result.
     pub fn run(&self, script: &str) -> Value {
         self.command("execute/sync", &json!({ "script": script, "args": [] }))
+    }
+
+    /// Returns the text of the first element that matches, with plain spaces.
+    pub fn text(&self, selector: &str) -> String {
+        let text: Value = self.run(&format!("return document.querySelector({selector:?})?.textContent"));
+        text.as_str().unwrap_or_default().replace('\u{a0}', " ")
+    }
+
+    #[track_caller]
+    pub fn wait_for_text(&self, selector: &str, start: &str) {
+        self.wait(selector, start, |text| text.starts_with(start));
+    }
+
+    #[track_caller]
+    pub fn wait_for_part(&self, selector: &str, part: &str) {
+        self.wait(selector, part, |text| text.contains(part));
+    }
+
+    #[track_caller]
+    fn wait(&self, selector: &str, wanted: &str, holds: impl Fn(&str) -> bool) {
+        let found = poll(TIMEOUT, Duration::from_millis(50), || holds(&self.text(selector)).then_some(()));
+        assert!(found.is_some(), "{selector} is {:?}, and lacks {wanted:?}", self.text(selector));
+    }
+
+    /// Clicks as a user does, so the element must be visible.
+    pub fn click(&self, selector: &str) {
+        let found: Value = self.command("element", &json!({ "using": "css selector", "value": selector }));
+        let id: Option<&str> = found.as_object().and_then(|it| it.values().next()?.as_str());
+        self.command(&format!("element/{}/click", id.expect("the element has an id")), &json!({}));
+    }
+
+    pub fn resize(&self, width: u32) {
+        let size = json!({ "width": width, "height": 900, "deviceScaleFactor": 2, "mobile": true });
+        let command = json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": size });
+        self.command("goog/cdp/execute", &command);
+    }
+
+    /// Presses a key. WebDriver has a character for each key that writes no text.
+    pub fn press(&self, key: &str) {
+        let press = ["keyDown", "keyUp"].map(|kind| json!({ "type": kind, "value": key }));
+        self.command("actions", &json!({ "actions": [{ "type": "key", "id": "keys", "actions": press }] }));
+    }
+
+    /// Presses the tabulator until the element with the focus has this name.
+    pub fn tab_to(&self, name: &str) {
+        for _ in 0..50 {
+            self.press("\u{e004}");
+            let focus =
+                "const e = document.activeElement; return e.getAttribute('aria-label') ?? e.textContent";
+            if self.run(focus).as_str().is_some_and(|focus| focus.starts_with(name)) {
+                return;
+            }
+        }
+        panic!("the keyboard does not reach {name:?}");
     }
 }
 

@@ -119,7 +119,7 @@ fn list<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
 }
 
 /// Formats a time in milliseconds since 1970 as the time of day in UTC.
-fn clock(milliseconds: u64) -> String {
+pub(crate) fn clock(milliseconds: u64) -> String {
     let since = Duration::from_millis(milliseconds);
     let seconds = since.as_secs() % 86_400;
     let (hours, minutes, seconds) = (seconds / 3600, seconds / 60 % 60, seconds % 60);

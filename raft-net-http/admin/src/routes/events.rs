@@ -13,7 +13,7 @@ mod words;
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     convert::Infallible,
-    iter, mem,
+    mem,
     time::Duration,
 };
 
@@ -44,6 +44,7 @@ use crate::{
     rpc::{self, Question, Selection},
     state::{
         clock::{Clock, now},
+        history::History,
         local::LocalNode,
     },
     target::Target,
@@ -57,6 +58,7 @@ pub(crate) const PIECES_MAX: usize = 16;
 pub(crate) const LISTENERS_MAX: usize = 64;
 /// How often a status is sent.
 const STATUS_EVERY: Duration = Duration::from_millis(100);
+const HEARTBEAT: &str = ": heartbeat\n\n";
 /// How often a comment is sent to keep the connection alive.
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
 /// A stream ends if its client reads nothing for this long, or if another node sends nothing.
@@ -131,15 +133,22 @@ pub(crate) async fn send_own(
 ) {
     let mut events = local.node.events(QUEUE_MAX);
     let mut format = Format { local, clock: Clock::default(), sequence: 0 };
-    for event in local.history.events().iter().filter(|_| details) {
-        let Ok(Ok(())) = timeout(patience, pieces.send(change_piece(event))).await else { return };
-    }
+    let mut history: Option<&History> = details.then_some(&*local.history);
     let (mut status_due, mut heartbeat_due) =
         (Instant::now() + STATUS_EVERY, Instant::now() + HEARTBEAT_EVERY);
     let mut repairs = local.startup_repairs.events();
     loop {
         let due = if statuses { status_due.min(heartbeat_due) } else { heartbeat_due };
+        let mut earlier: Vec<ChangeEvent> = Vec::new();
         let piece = match timeout_at(due, events.next()).await {
+            // The history follows the subscription, so that no event falls between the two.
+            Ok(Some(event)) if let Some(history) = history.take() => {
+                format.clock = history.catch_up(event.sequence).await;
+                earlier = history.events();
+                // The history of a stopped node ends with that stop, at its true time.
+                let is_told: bool = !matches!(event.change, EventKind::Current { .. }) && !earlier.is_empty();
+                if is_told { HEARTBEAT.to_owned() } else { format.event(event) }
+            }
             Ok(Some(event)) => format.event(event),
             Ok(None) => return,
             Err(_) if statuses && due == status_due => {
@@ -152,12 +161,12 @@ pub(crate) async fn send_own(
                     Some(meters) => {
                         format!("event: writes\ndata: {}\n\n", json(&Writes::new(local.node.id(), &meters)))
                     }
-                    None => ": heartbeat\n\n".to_owned(),
+                    None => HEARTBEAT.to_owned(),
                 }
             }
         };
         let repairs = if piece.starts_with("event: status") { mem::take(&mut repairs) } else { Vec::new() };
-        for piece in iter::once(piece).chain(repairs.iter().map(change_piece)) {
+        for piece in earlier.iter().map(change_piece).chain([piece]).chain(repairs.iter().map(change_piece)) {
             // An error means that the client has closed the connection, or reads nothing.
             let Ok(Ok(())) = timeout(patience, pieces.send(piece)).await else { return };
         }
@@ -204,21 +213,22 @@ async fn forward(
     pieces: mpsc::Sender<String>,
 ) {
     let question = Question::Events(selection).about(target.group);
-    let mut answers = match rpc::open(&target.shared, peer, &address, question).await {
-        Ok(answers) => answers,
-        Err(error) if selection.details => {
-            let unreachable = Unreachable { node: peer, error: error.to_string() };
-            // The client may have closed the connection. That is not an error.
-            let _ = pieces.send(format!("event: unreachable\ndata: {}\n\n", json(&unreachable))).await;
-            return;
+    let error: String = match rpc::open(&target.shared, peer, &address, question).await {
+        Ok(mut answers) => {
+            while let Ok(Some(piece)) = timeout(PATIENCE, answers.next()).await {
+                // Skip comments, because this node sends its own.
+                if !piece.starts_with(':') && pieces.send(piece).await.is_err() {
+                    return;
+                }
+            }
+            format!("the events of node {peer} have ended")
         }
-        Err(_) => return,
+        Err(error) => error.to_string(),
     };
-    while let Ok(Some(piece)) = timeout(PATIENCE, answers.next()).await {
-        // Skip comments, because this node sends its own.
-        if !piece.starts_with(':') && pieces.send(piece).await.is_err() {
-            return;
-        }
+    if selection.details {
+        let unreachable = Unreachable { node: peer, error };
+        // The client may have closed the connection. That is not an error.
+        let _ = pieces.send(format!("event: unreachable\ndata: {}\n\n", json(&unreachable))).await;
     }
 }
 

@@ -30,8 +30,14 @@ impl Moment {
     }
 }
 
+impl Default for Moment {
+    fn default() -> Moment {
+        Moment::now()
+    }
+}
+
 /// Converts the times of events.
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 pub(crate) struct Clock {
     /// The time of the first event, on the clock of the node's runtime and on the wall clock.
     began: Option<(Time, Moment)>,

@@ -1,74 +1,88 @@
 //! Keeps the last events of this node, so that the dashboard can show what has happened before it was opened.
 
 use std::{
-    collections::VecDeque,
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use actix_web::rt;
-use raft_actor::{events::EventKind, node::AnyNode};
-use raft_actor_protocol::{events::ChangeEvent, internal::story::is_notable};
+use raft_actor::node::AnyNode;
+use raft_actor_protocol::{events::ChangeEvent, internal::story::Record};
+use tokio::time::sleep;
 
 use super::clock::{Clock, Moment};
 
-/// How many events a node keeps.
-const EVENTS_MAX: usize = 256;
+/// How many events wait for the task that records them.
+const QUEUE_MAX: usize = 1024;
+
+/// How often a stream checks whether that task has caught up.
+const CATCH_UP_EVERY: Duration = Duration::from_millis(10);
 
 /// The last events of a node.
 #[derive(Default)]
-pub(crate) struct History {
-    events: Mutex<VecDeque<(ChangeEvent, Moment)>>,
-    is_recording: AtomicBool,
+pub(crate) struct History(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    /// Its times leave out the corrections of the wall clock since `began`.
+    record: Record,
+    began: Moment,
+    is_recording: bool,
+    /// The sequence number of the last event of this recording, and the clock that has given it its time.
+    last: Option<(u64, Clock)>,
 }
 
 impl History {
     /// Starts to record the events of a node, until the node stops. Until then, further calls do nothing.
     pub(crate) fn record(self: &Arc<Self>, node: Arc<dyn AnyNode>) {
-        if self.is_recording.swap(true, Ordering::Relaxed) {
+        if std::mem::replace(&mut self.lock().is_recording, true) {
             return;
         }
         let history = self.clone();
         rt::spawn(async move {
-            let mut events = node.events(EVENTS_MAX);
+            let mut events = node.events(QUEUE_MAX);
             let mut clock = Clock::default();
             while let Some(event) = events.next().await {
-                let time = clock.unix(event.time);
-                let change = match event.change {
-                    // The next change of the members is relative to these.
-                    EventKind::Current { status, .. } => EventKind::MembershipChanged {
-                        log_id: status.membership_log_id,
-                        is_joint: status.membership.is_joint(),
-                        membership: status.membership,
-                    },
-                    change => change,
-                };
-                if is_notable(&change) {
-                    history.push(ChangeEvent { sequence: event.sequence, time, node: event.node, change });
-                }
+                let (sequence, time) = (event.sequence, clock.unix(event.time));
+                history.push(ChangeEvent { sequence, time, node: event.node, change: event.change });
+                history.lock().last = Some((sequence, clock));
             }
             // The program can start the group again.
-            history.is_recording.store(false, Ordering::Relaxed);
+            let mut state = history.lock();
+            (state.is_recording, state.last) = (false, None);
         });
     }
 
     pub(super) fn push(&self, event: ChangeEvent) {
-        // No other code runs under this lock, so the data is valid even if the lock is poisoned.
-        let mut events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
-        if events.len() == EVENTS_MAX {
-            events.pop_front();
+        let mut state = self.lock();
+        let time: u64 = event.time.saturating_add_signed(-state.began.step());
+        state.record.add(ChangeEvent { time, ..event });
+    }
+
+    /// Waits until the history has the event with this sequence number. Returns its clock, so that an event
+    /// has the same time in the history and in every stream that continues it.
+    pub(crate) async fn catch_up(&self, sequence: u64) -> Clock {
+        loop {
+            match *self.lock() {
+                State { last: Some((last, clock)), .. } if last >= sequence => return clock,
+                State { is_recording: false, .. } => return Clock::default(),
+                _ => {}
+            }
+            sleep(CATCH_UP_EVERY).await;
         }
-        events.push_back((event, Moment::now()));
     }
 
     /// Returns the events, from the earliest to the latest.
     pub(crate) fn events(&self) -> Vec<ChangeEvent> {
-        let corrected = |(event, pushed): (ChangeEvent, Moment)| ChangeEvent {
-            time: event.time.saturating_add_signed(pushed.step()),
-            ..event
-        };
-        self.events.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().map(corrected).collect()
+        let state = self.lock();
+        let step: i64 = state.began.step();
+        let corrected =
+            |event: ChangeEvent| ChangeEvent { time: event.time.saturating_add_signed(step), ..event };
+        state.record.events().cloned().map(corrected).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        // No other code runs under this lock, so the data is valid even if the lock is poisoned.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

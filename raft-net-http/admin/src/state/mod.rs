@@ -4,7 +4,7 @@ mod alarms;
 pub(crate) mod client_address;
 pub(crate) mod clock;
 pub(crate) mod founding;
-mod history;
+pub(crate) mod history;
 pub(crate) mod local;
 pub(crate) mod own_metrics;
 pub(crate) mod process;

@@ -1,38 +1,40 @@
 //! Says in plain words what has happened to a cluster.
+//!
+//! Events arrive late, twice or never, and a node forgets them when it restarts. So a sentence states only
+//! what the known events prove, and [`Story::gaps`] says which ones are missing.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod facts;
+mod record;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use raft_actor::{
-    entry::SnapshotMeta,
-    events::EventKind,
-    membership::{MemberRole, Membership},
-    types::{LogId, NodeId, Term},
+    membership::Membership,
+    types::{NodeId, Term},
 };
 use serde::{Deserialize, Serialize};
 
+use self::facts::{Fact, Kind, facts};
+pub use self::record::Record;
 use crate::{
-    describe::phrases::{grouped, list},
-    events::ChangeEvent,
+    describe::phrases::{list, size, span},
+    events::{ChangeEvent, clock},
 };
-
-/// How many events a story contains. When there are more, the oldest ones are forgotten.
-const EVENTS_MAX: usize = 1000;
 
 /// How many sentences a story has.
 const SENTENCES_MAX: usize = 20;
 
-/// Snapshots that follow each other within this time, in milliseconds, share a sentence.
-const TOGETHER_MS: u64 = 10_000;
+/// Nodes that do the same within this time, in milliseconds, share a sentence.
+const TOGETHER_MS: u64 = 1000;
 
-/// If a node responds again within this time, in milliseconds, the story does not mention it. This happens
-/// when a machine is busy.
-const PAUSE_MS: u64 = 250;
+/// The same for snapshots, which take longer.
+const SNAPSHOTS_TOGETHER_MS: u64 = 10_000;
 
-/// If a node has a leader again within this time, in milliseconds, the story mentions only the election.
-const ELECTION_MS: u64 = 5_000;
-
-/// An outage that began longer before an election than this, in milliseconds, is not its cause.
-const OUTAGE_MAX_MS: u64 = 60_000;
+/// A vote that follows the win by more than this, in milliseconds, has played no part in it.
+const LATE_VOTE_MS: u64 = 1000;
 
 /// Something that has happened, in plain words.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,9 +44,15 @@ pub struct Sentence {
     pub time: u64,
     /// The sentence.
     pub text: String,
-    /// The details, if this is about an election with several nodes.
+    /// The details, if this is about an election whose quorum is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub election: Option<Election>,
+}
+
+impl fmt::Display for Sentence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}  history  {}", clock(self.time), self.text)
+    }
 }
 
 /// An election that a node has won. All times are in milliseconds since 1970.
@@ -54,8 +62,10 @@ pub struct Election {
     pub term: Term,
     /// The new leader.
     pub leader: NodeId,
-    /// The leader before, if it is known.
+    /// The leader of the term before, if it is known.
     pub previous: Option<NodeId>,
+    /// The nodes that are known to have lost that leader. A leadership transfer has none.
+    pub lost_by: BTreeSet<NodeId>,
     /// When the node voted for itself, and asked the others.
     pub started: u64,
     /// The nodes that voted for it, and when.
@@ -67,250 +77,165 @@ pub struct Election {
 /// The events of all nodes.
 #[derive(Clone, Debug, Default)]
 #[doc(alias("Timeline", "EventHistory"))]
-pub struct Story(Vec<ChangeEvent>);
+pub struct Story(BTreeMap<NodeId, Record>);
 
 impl Story {
     /// Adds an event, unless it is already known or too unimportant. Returns whether it was added.
     pub fn add(&mut self, event: ChangeEvent) -> bool {
-        let is_known = |known: &ChangeEvent| {
-            (known.node, known.sequence) == (event.node, event.sequence) && known.change == event.change
-        };
-        if !is_notable(&event.change) || self.0.iter().rev().any(is_known) {
-            return false;
-        }
-        // Events usually arrive in order.
-        let at = self.0.partition_point(|known| known.time <= event.time);
-        self.0.insert(at, event);
-        if self.0.len() > EVENTS_MAX {
-            self.0.remove(0);
-        }
-        true
+        self.0.entry(event.node).or_default().add(event)
     }
 
-    /// Returns the sentences of the story, latest first.
+    /// Returns the sentences of the story, latest first. They do not depend on the order of arrival.
     pub fn sentences(&self) -> Vec<Sentence> {
-        let mut teller = Teller::default();
-        for (at, event) in self.0.iter().enumerate() {
-            teller.tell(event, &self.0[..at], &self.0[at + 1..]);
-        }
-        teller.sentences.reverse();
-        teller.sentences.truncate(SENTENCES_MAX);
-        teller.sentences
+        let mut all: Vec<Fact<'_>> = self.0.values().flat_map(facts).collect();
+        all.sort_by_key(|fact| fact.time);
+        let mut teller = Teller { facts: &all, ..Teller::default() };
+        all.iter().for_each(|fact| teller.tell(fact));
+        teller.lines.into_iter().rev().take(SENTENCES_MAX).map(|line| line.sentence).collect()
+    }
+
+    /// Returns the nodes whose earlier events are missing, and the time before which they are.
+    pub fn gaps(&self) -> BTreeMap<NodeId, u64> {
+        self.0.iter().filter_map(|(node, record)| Some((*node, record.incomplete_before()?))).collect()
     }
 }
 
-/// Returns whether a story can mention an event. Nodes keep only these events.
-pub fn is_notable(change: &EventKind) -> bool {
-    !matches!(
-        change,
-        EventKind::Current { .. }
-            | EventKind::Dropped { .. }
-            | EventKind::Committed { .. }
-            | EventKind::PeerConnected { .. }
-    )
+struct Line {
+    sentence: Sentence,
+    /// If other nodes can share the sentence: its subjects, and its predicate in the plural.
+    shared: Option<(BTreeSet<NodeId>, String)>,
 }
 
 /// What the story has said so far.
 #[derive(Default)]
-struct Teller {
-    sentences: Vec<Sentence>,
+struct Teller<'a> {
+    facts: &'a [Fact<'a>],
+    lines: Vec<Line>,
+    /// The latest term with a known leader.
     leader: Option<(Term, NodeId)>,
-    /// The leader that each node knows.
-    known_leaders: BTreeMap<NodeId, NodeId>,
-    members: Option<(LogId, Membership)>,
-    /// The nodes that do not respond to the leader, and since when.
-    silent: BTreeMap<NodeId, u64>,
-    /// The nodes in the last sentence about snapshots.
-    with_snapshot: BTreeSet<NodeId>,
+    /// The member list of each node.
+    members: BTreeMap<NodeId, &'a Membership>,
+    /// The nodes that do not respond, and the term whose leader has said so.
+    silent: BTreeMap<NodeId, Term>,
+    /// The nodes that have lost the latest leader.
+    lost_by: BTreeSet<NodeId>,
 }
 
-impl Teller {
-    fn tell(&mut self, event: &ChangeEvent, before: &[ChangeEvent], after: &[ChangeEvent]) {
-        let node = event.node;
-        let text = match &event.change {
-            // The new leader reports this first. If it has restarted since, the others still know it.
-            EventKind::RoleChanged { term, leader: Some(leader), .. } => {
-                self.known_leaders.insert(node, *leader);
-                return self.elected(event.time, *term, *leader, before);
+impl<'a> Teller<'a> {
+    fn tell(&mut self, fact: &Fact<'a>) {
+        let Fact { time, node, term, .. } = *fact;
+        // A node that was paused or cut off still speaks of a term that is over.
+        let is_outdated: bool = self.leader.is_some_and(|(latest, _)| term < latest);
+        match fact.kind {
+            Kind::Won(_) => self.led(fact, node),
+            Kind::Follows(leader) => self.led(fact, leader),
+            Kind::Lost(leader) if is_outdated || self.leader.is_some_and(|(_, it)| it != leader) => {}
+            Kind::Lost(leader) if leader == node => {
+                self.lost_by.insert(node);
+                self.say(time, format!("Node {node} no longer leads."), None);
             }
-            EventKind::RoleChanged { leader: None, .. } => return self.leader_lost(event, after),
-            EventKind::PeerUnresponsive { peer } => {
-                let soon = after.iter().take_while(|later| later.time < event.time + PAUSE_MS);
-                let is_pause =
-                    |later: &ChangeEvent| later.change == EventKind::PeerResponsive { peer: *peer };
-                // The next leader reports it again.
-                if self.silent.contains_key(peer) || soon.into_iter().any(is_pause) {
-                    return;
-                }
-                self.silent.insert(*peer, event.time);
-                format!("Node {peer} does not respond.")
+            Kind::Lost(leader) => {
+                self.lost_by.insert(node);
+                let predicates = ["has lost its", "have lost their"];
+                self.share(
+                    time,
+                    node,
+                    predicates.map(|it| format!("{it} leader, node {leader}")),
+                    TOGETHER_MS,
+                );
             }
-            EventKind::PeerResponsive { peer } => match self.silent.remove(peer) {
-                Some(since) => format!("Node {peer} responds again after {}.", span(event.time - since)),
-                None => return,
-            },
-            EventKind::SnapshotTaken { snapshot } => return self.snapshot_taken(event, snapshot),
-            EventKind::SnapshotSendStarted { peer, snapshot } => format!(
-                "Node {peer} is too far behind for the log, so node {node} sends it a snapshot of {}.",
-                size(snapshot.size_bytes)
-            ),
-            EventKind::SnapshotRestored { .. } => format!("Node {node} has restored the snapshot."),
-            EventKind::MembershipChanged { log_id, membership, is_joint: false } => {
-                return self.members_changed(event.time, *log_id, membership);
+            Kind::Missed(_) if is_outdated => {}
+            Kind::Missed(peer) => {
+                self.silent.insert(peer, term);
+                let predicates = ["does", "do"].map(|it| format!("{it} not respond to node {node}"));
+                self.share(time, peer, predicates, TOGETHER_MS);
             }
-            EventKind::Truncated { from, through } => {
-                let count = through.0 - from.0 + 1;
-                let entries = if count == 1 { "entry that was" } else { "entries that were" };
-                format!("Node {node} has discarded {} {entries} never committed.", grouped(count))
+            Kind::Found(..) if is_outdated => {}
+            Kind::Found(peer, after) => {
+                self.silent.remove(&peer);
+                let after: String = after.map(|it| format!(" after {}", span(it))).unwrap_or_default();
+                self.say(time, format!("Node {peer} responds to node {node} again{after}."), None);
             }
-            EventKind::DiskStalled { .. } => format!("The disk of node {node} does not respond."),
-            EventKind::DiskRecovered => format!("The disk of node {node} responds again."),
-            EventKind::FenceLifted { .. } => format!("Node {node} has a complete log again, and votes."),
-            EventKind::SelfRepair { action } => format!("Node {node} {action}."),
-            EventKind::Stopped { failure: None } => format!("Node {node} was shut down."),
-            EventKind::Stopped { failure: Some(reason) } => {
-                format!("Node {node} has stopped after an error: {reason}")
+            Kind::Snapshot(bytes) => {
+                let predicates = [format!("took a snapshot of {}", size(bytes)), "took snapshots".to_owned()];
+                self.share(time, node, predicates, SNAPSHOTS_TOGETHER_MS);
             }
-            _ => return,
-        };
-        self.say(event.time, text);
-    }
-
-    fn say(&mut self, time: u64, text: String) {
-        self.push(Sentence { time, text, election: None });
-    }
-
-    fn push(&mut self, sentence: Sentence) {
-        self.sentences.push(sentence);
-        self.with_snapshot.clear();
-    }
-
-    fn elected(&mut self, won: u64, term: Term, leader: NodeId, before: &[ChangeEvent]) {
-        if self.leader.is_some_and(|(last, _)| term <= last) {
-            return;
+            Kind::Members(members) => _ = self.members.insert(node, members),
+            Kind::Plain(ref text) => self.say(time, text.clone(), None),
+            Kind::Voted(_) => {}
         }
-        let (mut started, mut votes) = (won, BTreeMap::new());
-        for earlier in before {
-            match earlier.change {
-                EventKind::ElectionStarted { term: its } if its == term && earlier.node == leader => {
-                    started = earlier.time;
-                }
-                EventKind::VoteGranted { term: its, candidate } if its == term && candidate == leader => {
-                    votes.insert(earlier.node, earlier.time);
-                    started = started.min(earlier.time);
+    }
+
+    fn say(&mut self, time: u64, text: String, election: Option<Election>) {
+        self.lines.push(Line { sentence: Sentence { time, text, election }, shared: None });
+    }
+
+    /// Adds the node to a recent sentence with the same predicate, or begins one.
+    fn share(&mut self, time: u64, node: NodeId, [one, several]: [String; 2], within_ms: u64) {
+        for Line { sentence, shared } in self.lines.iter_mut().rev() {
+            // The sentences about one node keep their order.
+            let Some((nodes, predicate)) = shared.as_mut().filter(|(nodes, _)| !nodes.contains(&node)) else {
+                break;
+            };
+            if *predicate == several && time - sentence.time < within_ms {
+                nodes.insert(node);
+                sentence.text = format!("Nodes {} {several}.", list(&Vec::from_iter(nodes.iter())));
+                return;
+            }
+        }
+        let sentence = Sentence { time, text: format!("Node {node} {one}."), election: None };
+        self.lines.push(Line { sentence, shared: Some(([node].into(), several)) });
+    }
+
+    fn led(&mut self, fact: &Fact<'_>, leader: NodeId) {
+        if self.leader.is_none_or(|(latest, _)| latest < fact.term) {
+            self.elected(fact, leader);
+        }
+        // A new leader reports nothing about a peer that it has never missed.
+        if self.silent.get(&fact.node).is_some_and(|term| *term < fact.term) {
+            self.silent.remove(&fact.node);
+            if fact.node != leader {
+                let predicates = ["hears", "hear"].map(|it| format!("{it} from a leader again"));
+                self.share(fact.time, fact.node, predicates, TOGETHER_MS);
+            }
+        }
+    }
+
+    /// `first` is the earliest sign of the leader. With clock skew, its own report can come later.
+    fn elected(&mut self, first: &Fact<'_>, leader: NodeId) {
+        let (term, won) = (first.term, first.time);
+        let (mut started, mut votes, mut own) = (won, BTreeMap::new(), None);
+        for fact in self.facts.iter().filter(|it| it.term == term) {
+            match fact.kind {
+                Kind::Won(alone) => own = Some(alone),
+                Kind::Voted(candidate) if candidate == leader && fact.time <= won + LATE_VOTE_MS => {
+                    started = started.min(fact.time);
+                    votes.extend((fact.node != leader).then_some((fact.node, fact.time.min(won))));
                 }
                 _ => {}
             }
         }
-        let voters: Vec<NodeId> = votes.keys().copied().collect();
-        let mut text = match voters.as_slice() {
-            [] => format!("Node {leader} became the leader."),
-            [voter] => format!("Node {leader} won the election with the vote of node {voter}."),
-            voters => format!("Node {leader} won the election with the votes of nodes {}.", list(voters)),
-        };
-        if let Some(since) = self.outage(won, before) {
-            text.push_str(&format!(" There was no leader for {}.", span(won - since)));
-        }
-        let previous = self.leader.replace((term, leader)).map(|(_, previous)| previous);
-        let has_votes = !votes.is_empty();
-        let election = has_votes.then_some(Election { term, leader, previous, started, votes, won });
-        self.push(Sentence { time: won, text, election });
-    }
-
-    /// Only a leader reports silent nodes, so nothing else shows the failure that ends a quorum.
-    fn leader_lost(&mut self, event: &ChangeEvent, after: &[ChangeEvent]) {
-        let node = event.node;
-        let Some(leader) = self.known_leaders.remove(&node) else { return };
-        let soon = after.iter().take_while(|later| later.time < event.time + ELECTION_MS);
-        let is_over = soon.filter(|later| later.node == node).any(|later| {
-            matches!(later.change, EventKind::RoleChanged { leader: Some(_), .. } | EventKind::Stopped { .. })
-        });
-        match is_over {
-            true => {}
-            false if leader == node => self.say(event.time, format!("Node {node} no longer leads.")),
-            false => self.say(event.time, format!("Node {node} has lost its leader, node {leader}.")),
-        }
-    }
-
-    /// Returns when the nodes lost the previous leader.
-    fn outage(&self, now: u64, before: &[ChangeEvent]) -> Option<u64> {
-        let (last_term, previous) = self.leader?;
-        // The previous leader still led then.
-        let is_later = |event: &&ChangeEvent| match event.change {
-            EventKind::RoleChanged { term, leader, .. } => term != last_term || leader.is_none(),
-            _ => true,
-        };
-        let is_recent = |since: &u64| now - since < OUTAGE_MAX_MS;
-        let lost_at = |event: &ChangeEvent| match event.change {
-            EventKind::PeerDisconnected { peer } if peer == previous => Some(event.time).filter(is_recent),
-            EventKind::LeaderSilent { leader, silent_for } if leader == previous => {
-                Some(event.time.saturating_sub(silent_for.as_millis() as u64))
+        // Only the winner's events date an election. A node that was paused votes and follows much later.
+        let members: Option<&&Membership> = self.members.get(&leader).filter(|_| own.is_some());
+        let has_voted = |node: NodeId| node == leader || votes.contains_key(&node);
+        let has_quorum: bool = !votes.is_empty() && members.is_some_and(|it| it.has_quorum(has_voted));
+        let mut text: String = match Vec::from_iter(votes.keys())[..] {
+            [voter] if has_quorum => format!("Node {leader} won term {term} with the vote of node {voter}."),
+            ref voters if has_quorum => {
+                format!("Node {leader} won term {term} with the votes of nodes {}.", list(voters))
             }
-            EventKind::RoleChanged { leader: None, .. } => Some(event.time),
-            EventKind::Stopped { .. } if event.node == previous => Some(event.time),
-            _ => None,
+            _ if own.is_some() => format!("Node {leader} won term {term}."),
+            _ if first.node == leader => format!("Node {leader} leads in term {term}."),
+            _ => format!("Node {} knows node {leader} as the leader of term {term}.", first.node),
         };
-        let since = before.iter().rev().take_while(is_later).filter_map(lost_at);
-        // After a longer outage, the recent events belong to its end.
-        since.min().filter(is_recent)
-    }
-
-    fn snapshot_taken(&mut self, event: &ChangeEvent, snapshot: &SnapshotMeta) {
-        let mut nodes = std::mem::take(&mut self.with_snapshot);
-        match self.sentences.last() {
-            Some(last) if !nodes.is_empty() && event.time - last.time < TOGETHER_MS => {
-                self.sentences.pop();
-            }
-            _ => nodes.clear(),
+        if let Some(alone) = own.flatten() {
+            text += &format!(" It had no leader for {}.", span(alone));
         }
-        nodes.insert(event.node);
-        let names: Vec<NodeId> = nodes.iter().copied().collect();
-        let size = size(snapshot.size_bytes);
-        let text = match names.as_slice() {
-            [node] => format!("Node {node} took a snapshot of {size}."),
-            names => format!("Nodes {} took snapshots of {size}.", list(names)),
-        };
-        self.say(event.time, text);
-        self.with_snapshot = nodes;
-    }
-
-    fn members_changed(&mut self, time: u64, log_id: LogId, new: &Membership) {
-        // Every node reports each change.
-        if self.members.as_ref().is_some_and(|(last, _)| log_id <= *last) {
-            return;
-        }
-        let Some((_, old)) = self.members.replace((log_id, new.clone())) else { return };
-        let role = |members: &Membership, node| members.members().get(&node).map(|member| member.role);
-        let nodes: BTreeSet<NodeId> = old.nodes().chain(new.nodes()).collect();
-        for node in nodes {
-            let text = match (role(&old, node), role(new, node)) {
-                (before, after) if before == after => continue,
-                (_, None) => format!("Node {node} was removed from the cluster."),
-                (None, Some(MemberRole::Learner)) => format!("Node {node} was added. It has no vote yet."),
-                (_, Some(MemberRole::Learner)) => format!("Node {node} is a learner now, without a vote."),
-                (_, Some(_)) => format!("Node {node} is a voter now."),
-            };
-            self.say(time, text);
-        }
-    }
-}
-
-/// Formats a time span in milliseconds.
-fn span(milliseconds: u64) -> String {
-    match milliseconds {
-        0..1000 => format!("{milliseconds} ms"),
-        1000..10_000 => format!("{}.{} s", milliseconds / 1000, milliseconds % 1000 / 100),
-        10_000..120_000 => format!("{} s", milliseconds / 1000),
-        _ => format!("{} min", milliseconds / 60_000),
-    }
-}
-
-/// Formats a number of bytes.
-fn size(bytes: u64) -> String {
-    match bytes {
-        0..1000 => format!("{bytes} bytes"),
-        1000..1_000_000 => format!("{} KB", bytes / 1000),
-        _ => format!("{} MB", grouped(bytes / 1_000_000)),
+        let before = self.leader.replace((term, leader));
+        let previous: Option<NodeId> = before.filter(|(last, _)| last.0 + 1 == term.0).map(|(_, it)| it);
+        let lost_by: BTreeSet<NodeId> = std::mem::take(&mut self.lost_by);
+        let election = Election { term, leader, previous, lost_by, started, votes, won };
+        self.say(won, text, has_quorum.then_some(election));
     }
 }
 

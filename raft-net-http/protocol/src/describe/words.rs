@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use raft_actor::{
     status::{Cause, GroupHealth},
-    types::{ClusterId, GroupId, NodeId, Role},
+    types::{ClusterId, GroupId, NodeId, Role, Term},
 };
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +28,8 @@ pub struct Words {
     pub collected_by: NodeId,
     /// The leader, if there is one.
     pub leader: Option<NodeId>,
+    /// The term of that leader, or else the highest one.
+    pub term: Term,
     /// The state of the whole cluster.
     pub summary: Summary,
     /// How fast the cluster works.
@@ -114,8 +116,13 @@ fn entries(count: u64) -> String {
     if count == 1 { "1 entry".to_owned() } else { format!("{} entries", grouped(count)) }
 }
 
+/// Returns the verdict that follows from the statuses alone.
+pub fn verdict(cluster: &Cluster) -> (Summary, GroupHealth) {
+    (crate::summary(cluster), cluster.health())
+}
+
 impl Words {
-    /// Describes a cluster with this verdict. `story` is what has happened.
+    /// Describes a cluster with this verdict, which alone decides who leads. `story` is what has happened.
     pub fn new(
         cluster: &Cluster,
         mut summary: Summary,
@@ -133,6 +140,10 @@ impl Words {
             let (ms, tenths) = (times.apply_us / 1000, times.apply_us % 1000 / 100);
             summary.meaning.push_str(&format!(" A write takes {ms}.{tenths} ms on average."));
         }
+        let cluster = &Cluster { leader: health.leader.or(health.followed_leader), ..cluster.clone() };
+        let statuses = || cluster.nodes.values().filter_map(|node| node.status.as_ref());
+        let led = statuses().filter(|status| status.leader.is_some() && status.leader == cluster.leader);
+        let term = led.map(|status| status.term).max().or_else(|| statuses().map(|status| status.term).max());
         let nodes = cluster.members.addresses.keys().map(|node| {
             (
                 *node,
@@ -143,6 +154,7 @@ impl Words {
             cluster_id: cluster.cluster_id,
             collected_by: cluster.collected_by,
             leader: cluster.leader,
+            term: term.unwrap_or_default(),
             summary,
             pace,
             nodes: nodes.collect(),
@@ -156,13 +168,22 @@ impl Words {
 impl NodeWords {
     fn new(cluster: &Cluster, node: NodeId, problem: Option<Cause>, entries_per_second: u64) -> NodeWords {
         let status = cluster.nodes.get(&node).and_then(|node| node.status.as_ref());
+        // The statuses are newer than the verdict, and a leader does not always know that it was replaced.
+        let problem: Option<Cause> = problem.or(status.is_none().then_some(Cause::Silent));
+        let is_unconfirmed: bool =
+            status.is_some_and(|it| it.role == Role::Leader) && cluster.leader != Some(node);
         let state = match problem {
             None if cluster.leader == Some(node) => format!("{}/s", entries(entries_per_second)),
+            None if is_unconfirmed => "claims to lead".to_owned(),
             _ => state(cluster, node, status, problem),
         };
         NodeWords {
             address: cluster.members.addresses.get(&node).cloned().unwrap_or_default(),
-            role: status.map(|status| role(cluster, status)).unwrap_or_default(),
+            role: match status {
+                Some(_) if is_unconfirmed => "unconfirmed".to_owned(),
+                Some(status) => role(cluster, status),
+                None => String::new(),
+            },
             state,
             has_problem: problem.is_some(),
             note: note(cluster, node),

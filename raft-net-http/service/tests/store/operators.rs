@@ -1,6 +1,7 @@
 //! `raftctl table` and its routes, with real services.
 
 mod metering;
+mod page;
 
 use std::{fs, path::Path, sync::atomic::Ordering::SeqCst};
 

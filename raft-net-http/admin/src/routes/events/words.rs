@@ -17,7 +17,7 @@ use raft_actor_protocol::{
     events::{ChangeEvent, StatusEvent},
     internal::{
         story::{Sentence, Story},
-        words::{Pace, Words, WriteTimes},
+        words::{self, Pace, Words, WriteTimes},
     },
     summary::Summary,
 };
@@ -70,6 +70,9 @@ pub(crate) async fn narrate(
 
 /// The verdict of the health model. The events cover only one group, and contain no alarms.
 struct Verdict {
+    /// When the survey began.
+    began: Instant,
+    id: GroupId,
     /// The state of the group that the page shows, and the advice for the whole cluster.
     summary: Summary,
     group: GroupHealth,
@@ -81,6 +84,7 @@ struct Verdict {
 
 impl Verdict {
     async fn collect(shared: &Shared, id: GroupId) -> Verdict {
+        let began = Instant::now();
         let survey = shared.survey(None).await;
         let group: GroupHealth = survey.health.groups.get(&id).cloned().unwrap_or_default();
         let has_overview: bool = shared.process.groups().is_some() && !survey.has_only(id);
@@ -88,7 +92,7 @@ impl Verdict {
             let Judged { mut state, health } = survey.overview();
             let own: Option<Summary> = state.groups.remove(&id).map(|state| survey.summary_of(id, state));
             let mut summary: Summary = about_group(id, own.unwrap_or_default());
-            if group.is_writable && !survey.health.is_writable() {
+            if (group.is_writable && !survey.health.is_writable()) || survey.is_isolated() {
                 summary.advice = format!("In the whole cluster: {}", health.summary);
             }
             (summary, health)
@@ -100,7 +104,7 @@ impl Verdict {
             summary.advice = format!("{}\n\n{}", summary.advice, problem.message).trim_start().to_owned();
         }
         let (framework_versions, outboxes) = (report.framework_versions, survey.backlogs());
-        Verdict { summary, group, has_overview, framework_versions, outboxes }
+        Verdict { began, id, summary, group, has_overview, framework_versions, outboxes }
     }
 }
 
@@ -125,6 +129,9 @@ struct PageWords {
     words: Words,
     /// Whether the page links to the overview.
     has_overview: bool,
+    has_tables: bool,
+    /// See [`Story::gaps`].
+    gaps: BTreeMap<NodeId, u64>,
     framework_versions: BTreeMap<NodeId, Option<String>>,
     outboxes: BTreeMap<String, OutboxBacklog>,
 }
@@ -157,7 +164,15 @@ async fn forward(
             }
             let (framework_versions, outboxes) =
                 (verdict.framework_versions.clone(), verdict.outboxes.clone());
-            Some(PageWords { words, has_overview: verdict.has_overview, framework_versions, outboxes })
+            let (has_overview, has_tables) = (verdict.has_overview, process.tables.get().is_some());
+            Some(PageWords {
+                words,
+                has_overview,
+                has_tables,
+                gaps: view.story.gaps(),
+                framework_versions,
+                outboxes,
+            })
         });
         if words.is_some() && words != last {
             let piece = format!("event: words\ndata: {}\n\n", json(&words));
@@ -179,6 +194,8 @@ struct View {
     errors: BTreeMap<NodeId, String>,
     /// The last summary according to the events alone.
     summary: Option<String>,
+    /// The leader according to the events alone, and since when.
+    leader: (Option<NodeId>, Instant),
     story: Story,
     /// The sentences of the story, or `None` if it has changed.
     sentences: Option<Vec<Sentence>>,
@@ -236,6 +253,7 @@ impl View {
             statuses,
             errors,
             summary: None,
+            leader: (None, since),
             story,
             sentences: None,
             commits,
@@ -275,6 +293,7 @@ impl View {
             }
             _ => {
                 if let Ok(Unreachable { node, error }) = serde_json::from_str(data) {
+                    self.statuses.remove(&node);
                     self.errors.insert(node, error);
                 }
                 false
@@ -301,9 +320,22 @@ impl View {
         let is_late = self.since.elapsed() > SILENT_AFTER;
         let write_times = cluster.leader.and_then(|leader| self.writes.get(&leader)?.1);
         let pace = Pace { entries_per_second: self.entries_per_second(), write_times };
+        let (summary, health) = self.newest_verdict(&cluster, verdict);
         let sentences = self.sentences.get_or_insert_with(|| self.story.sentences());
-        let words = Words::new(&cluster, verdict.summary.clone(), &verdict.group, pace, sentences.clone());
+        let words = Words::new(&cluster, summary, &health, pace, sentences.clone());
         (is_complete || is_late).then(|| Words { has_faults: faults::are_allowed(), ..words })
+    }
+
+    /// A survey waits for silent nodes. If the leader has changed meanwhile, the statuses know better.
+    fn newest_verdict(&mut self, cluster: &Cluster, verdict: &Verdict) -> (Summary, GroupHealth) {
+        let (summary, health) = words::verdict(cluster);
+        if health.leader != self.leader.0 {
+            self.leader = (health.leader, Instant::now());
+        }
+        if verdict.began >= self.leader.1 || verdict.group.leader == health.leader {
+            return (verdict.summary.clone(), verdict.group.clone());
+        }
+        (if verdict.has_overview { about_group(verdict.id, summary) } else { summary }, health)
     }
 
     fn entries_per_second(&mut self) -> u64 {

@@ -44,10 +44,14 @@ const questions = {
   }),
 };
 
+/** The kind of the open question, and whether its change is on the way. */
+const asked = { kind: null, isSending: false };
+
 /** Asks before something is changed. */
 export const ask = (kind, ...about) => {
   if ($('ask').open) return;
   const { title, effect, yes, fields = [], send } = questions[kind](...about);
+  Object.assign(asked, { kind, isSending: false });
   say($('question'), title); say($('effect'), effect); say($('yes'), yes);
   $('fields').replaceChildren(...fields);
   $('refusal').hidden = true;
@@ -55,26 +59,35 @@ export const ask = (kind, ...about) => {
   $('form').onsubmit = async event => {
     if (event.submitter?.value !== 'yes') return;
     event.preventDefault();
-    $('yes').disabled = true;
+    $('yes').disabled = asked.isSending = true;
     try {
       await send(Object.fromEntries(new FormData($('form'))));
-      $('ask').close();
+      $('ask').close('done');
     } catch (error) {
       say($('refusal'), error.message);
       $('refusal').hidden = false;
     }
-    $('yes').disabled = false;
+    $('yes').disabled = asked.isSending = false;
+    if ($('ask').open) focus();
   };
+  const focus = () => ($('fields').querySelector('input') ?? $('yes')).focus();
+  $('ask').returnValue = '';
   $('ask').showModal();
-  ($('fields').querySelector('input') ?? $('yes')).focus();
+  focus();
 };
 
 /** The actions of the selected node, as the node has described them last. */
 let current = [];
 
 /** Shows the buttons of a node. A button that can't work now is disabled and says why. */
-export const nodeActions = (id, { actions }) => {
-  current = actions;
+export const nodeActions = (id, node, isLost) => {
+  const actions = current = node.actions.map(action => (isLost ? { ...action, obstacle: 'This needs a connection.' } : action));
+  // The cluster can change while a question waits for its answer.
+  if ($('ask').open && !asked.isSending && ['lead', 'promote', 'remove'].includes(asked.kind)) {
+    const { effect, obstacle } = actions.find(({ kind }) => kind === asked.kind) ?? { obstacle: `Node ${id} has changed its role.` };
+    say($('effect'), obstacle ?? effect);
+    $('yes').disabled = Boolean(obstacle);
+  }
   const key = [id, ...actions.map(({ kind }) => kind)].join();
   if ($('actions').dataset.key !== key) {
     $('actions').dataset.key = key;

@@ -1,5 +1,5 @@
 // Draws the log of each node as a row of blocks.
-import { $, html, number, say, set } from './dom.js';
+import { $, clock, html, number, say, set } from './dom.js';
 
 const BLOCKS = 40;
 /** On a narrow screen, the others are hidden. */
@@ -31,7 +31,7 @@ const create = (id, open) => {
   return { row, role, snapshot, blocks, gap };
 };
 
-export const showLogs = ({ words, nodes, each }, open) => {
+export const showLogs = ({ words, nodes, each, lost, at }, open) => {
   const ids = Object.keys(words.nodes);
   if (ids.join() !== [...rows.keys()].join()) {
     rows.clear();
@@ -46,7 +46,7 @@ export const showLogs = ({ words, nodes, each }, open) => {
   for (const id of ids) {
     const { row, role, snapshot, blocks, gap } = rows.get(id), said = words.nodes[id], { status } = nodes.get(id) ?? {};
     const stored = status?.flushed_index ?? 0, start = status?.first_index ?? 1;
-    set(row, { class: String(words.leader) === id ? 'leader' : said.role || 'down' });
+    set(row, { class: said.role || 'down' });
     say(role, said.role || 'down');
     say(gap, said.role ? said.state : 'unknown');
     set(gap, { class: `gap ${said.role && said.has_problem ? 'bad' : ''}` });
@@ -57,6 +57,7 @@ export const showLogs = ({ words, nodes, each }, open) => {
       if (block.className !== kind) block.className = kind;
     });
   }
+  say($('log-name'), lost ? `The log on each node at ${clock(at)}` : 'The log on each node');
   const size = each === 1 ? 'one entry' : `${number(each)} entries`;
-  say($('log-key'), `${number(last)} ${last === 1 ? 'entry' : 'entries'} so far. Each block is ${size}. Dark blocks are stored on a majority of nodes.`);
+  say($('log-key'), `${number(last)} ${last === 1 ? 'entry' : 'entries'} so far. Each block is ${size}. Strongly coloured blocks are stored on a majority of nodes.`);
 };

@@ -2,20 +2,26 @@
 import { mark, sample, showCurves } from './curves.js';
 import { $, clock, frameworkVersion, html, number, say, withCode } from './dom.js';
 import { ask, nodeActions } from './actions.js';
+import { keepFocus } from './focus.js';
 import { entriesPerBlock, showLogs } from './log.js';
 import { showOutboxes } from './outboxes.js';
 import { Ring, calm, entriesPerMark } from './ring.js';
 import { Stage, replay } from './stage.js';
+import { showStory } from './story.js';
 import { change, group, listen } from './stream.js';
 import './theme.js';
 import { prepareTour } from './tour.js';
 
-/** What this page knows. `nodes` contains the last status of each node, and when it arrived. */
-const view = { words: null, nodes: new Map(), each: 1, selected: null, lostAt: null };
+/**
+ * What this page knows. `nodes` contains the last status of each node, and `at` says when the last data arrived.
+ * `lost` is `null` while the page is live, and otherwise contains the `error`, if there is one. `show` draws all of it.
+ */
+const view = { words: null, nodes: new Map(), at: null, lost: null, each: 1, selected: null };
 
 let isTouring = false;
 const open = id => {
   view.selected = view.selected === id ? null : id;
+  say($('fault'), '');
   show();
   if (view.selected) $('one-name').focus({ preventScroll: innerWidth > 760 });
 };
@@ -23,40 +29,42 @@ const ring = new Ring(open);
 const stage = new Stage(ring);
 
 // ---- words
-const tell = (key, { time, text, election }) => {
-  // A number and its unit stay on the same line.
-  const sentence = html('span', {}, ...withCode(text.replace(/(\d) (?=(ms|s|min|KB|MB)\b)/g, '$1\u00a0')));
-  if (election) {
-    const button = html('button', { 'aria-label': `Replay the election of node ${election.leader}` }, 'Replay');
-    button.addEventListener('click', () => stage.play(view, replay(election, Object.keys(view.words.nodes))));
-    sentence.append(' ', button);
-  }
-  return html('li', { 'data-key': key }, html('time', { datetime: new Date(time).toISOString() }, clock(time)), sentence);
+/** Links to the pages of the other nodes. */
+const elsewhere = ({ nodes, collected_by }) => {
+  // The members may talk to each other at other addresses than to browsers. Then this page can't know where they are.
+  if (nodes[collected_by]?.address !== location.host.replace('localhost', '127.0.0.1')) return [];
+  const others = Object.entries(nodes).filter(([id]) => id !== String(collected_by));
+  const links = others.map(([id, { address }]) => html('a', { href: `${location.protocol}//${address}/raft/${location.search}` }, `node ${id}`));
+  return links.length ? ['Continue on ', ...links.flatMap((link, n) => (n ? [' or ', link] : [link])), '.'] : [];
 };
 
-const showWords = () => {
-  const { summary, cluster_id, collected_by, story } = view.words;
+/** Returns the node's verdict, or the page's own if it has no connection. */
+const verdict = ({ words, at, lost }) => {
+  if (!lost) return { ...words.summary, from: `live from node ${words.collected_by}`, advice: withCode(words.summary.advice) };
+  const { status, message } = lost.error ?? {}, reason = status ? message : 'This page tries to connect again every second.';
+  if (!words) return { from: 'not connected', headline: status ? 'This node sends you no data.' : 'The node does not answer.', meaning: reason, advice: [] };
+  return {
+    from: `old data from ${clock(at)}`,
+    headline: `The connection to node ${words.collected_by} is lost.`,
+    meaning: `The data is old: it shows the cluster at ${clock(at)}. ${reason}`,
+    advice: elsewhere(words),
+  };
+};
+
+const showVerdict = () => {
+  const { from, headline, meaning, advice } = verdict(view), todo = html('p', {}, ...advice);
+  document.body.classList.toggle('lost', Boolean(view.lost));
   // Each sentence of the headline stays in one piece if it fits.
-  if ($('headline').textContent !== summary.headline) {
-    const sentences = summary.headline.split(/(?<=\.) /);
-    $('headline').replaceChildren(...sentences.flatMap((text, n) => [n ? ' ' : '', html('span', {}, text)]));
+  if ($('headline').textContent !== headline) {
+    $('headline').replaceChildren(...headline.split(/(?<=\.) /).flatMap((text, n) => [n ? ' ' : '', html('span', {}, text)]));
   }
-  say($('meaning'), summary.meaning);
-  if ($('advice').dataset.text !== summary.advice) $('advice').replaceChildren(...withCode(summary.advice));
-  $('advice').dataset.text = summary.advice;
-  $('advice').hidden = !summary.advice;
-  say($('cluster'), `Cluster ${cluster_id}`);
-  say($('from'), `live from node ${collected_by}`);
-  document.title = `${summary.headline} Cluster ${cluster_id}`;
-  // Only new sentences are inserted, because screen readers read everything that is.
-  const items = story.slice(0, 6).map(sentence => {
-    const key = `${sentence.time} ${sentence.text}`;
-    return [...$('story').children].find(item => item.dataset.key === key) ?? tell(key, sentence);
-  });
-  items.forEach((item, n) => {
-    if ($('story').children[n] !== item) $('story').insertBefore(item, $('story').children[n] ?? null);
-  });
-  while ($('story').children.length > items.length) $('story').lastChild.remove();
+  say($('meaning'), meaning);
+  if ($('advice').textContent !== todo.textContent) $('advice').replaceChildren(...todo.childNodes);
+  $('advice').hidden = !$('advice').textContent;
+  if (view.words) say($('cluster'), `Cluster ${view.words.cluster_id}`);
+  say($('from'), from);
+  document.title = `${headline} ${$('cluster').textContent}`;
+  for (const id of ['snapshots', 'add', 'kill', 'pause']) $(id).disabled = Boolean(view.lost);
 };
 
 const showGroups = ({ groups }) => {
@@ -70,10 +78,10 @@ const showGroups = ({ groups }) => {
 const showOne = () => {
   const id = view.selected, node = view.words.nodes[id];
   $('one').hidden = !node;
-  $('feed').hidden = Boolean(node) || isTouring || !view.words.story.length;
+  $('feed').hidden = Boolean(node) || isTouring || !(view.words.story.length || $('gaps').textContent);
   if (!node) return;
   const status = view.nodes.get(id)?.status, peer = view.nodes.get(String(view.words.leader))?.status.peers[id];
-  say($('one-name'), `Node ${id}`);
+  say($('one-name'), view.lost ? `Node ${id} at ${clock(view.at)}` : `Node ${id}`);
   const role = node.role && node.role[0].toUpperCase() + node.role.slice(1);
   say($('one-state'), [role, node.state].filter(Boolean).join(', ') + (node.note ? `: ${node.note}` : '.'));
   const facts = {
@@ -83,75 +91,77 @@ const showOne = () => {
     'Last entry': status && number(status.last_index),
     Committed: status && number(status.commit_index),
     'Last snapshot': status && (status.snapshot_index ? `up to entry ${number(status.snapshot_index)}` : 'none'),
-    'Last contact': peer?.last_contact_ms != null && `${number(peer.last_contact_ms)} ms ago`,
+    'Last contact': peer?.last_contact_ms != null && `${number(peer.last_contact_ms)} ms ${view.lost ? 'earlier' : 'ago'}`,
   };
   const list = Object.entries(facts).filter(([, value]) => value);
   $('facts').replaceChildren(...list.flatMap(([name, value]) => [html('dt', {}, name), html('dd', {}, value)]));
-  nodeActions(id, node);
+  nodeActions(id, node, view.lost);
   $('faults').hidden = !view.words.has_faults || !node.role;
 };
 
-const show = () => {
-  if (!view.words) return;
-  showWords();
+const showCluster = () => {
+  const { words } = view, perMark = entriesPerMark(view.each);
+  showGroups(words);
+  $('all').hidden = !words.has_overview;
+  $('tables').hidden = !words.has_tables;
+  $('start').hidden = !tour.isPossible();
+  showStory(words, election => stage.play(view, replay(election, Object.keys(view.words.nodes))));
   showOne();
+  tour.update();
   if (!stage.isPlaying) ring.update(view);
-  showOutboxes(view.words.outboxes);
+  showOutboxes(words.outboxes);
   showLogs(view, open);
-  const perMark = entriesPerMark(view.each);
   say($('scale'), perMark === 1 ? '1 mark = 1 entry' : `1 mark = ${number(perMark)} entries`);
+};
+
+const show = () => {
+  if (view.words || view.lost) showVerdict();
+  if (view.words) showCluster();
+  keepFocus();
 };
 
 // ---- data
 const everySecond = () => {
-  if (!view.words || view.lostAt) return;
+  if (!view.words || view.lost) return;
   view.each = entriesPerBlock(view.each, view.words.entries_per_second);
   sample(view);
-  showCurves();
+  showCurves(view);
 };
 
+/** The statuses of the current connection. They count from its first words on. */
+let statuses = new Map();
 let due = null;
 const receive = (kind, data) => {
-  document.body.classList.remove('lost');
-  view.lostAt = null;
-  if (kind === 'status') view.nodes.set(String(data.node), { status: data.status, at: performance.now() });
+  if (kind === 'status') statuses.set(String(data.node), { status: data.status, at: performance.now() });
   if (kind === 'words') {
-    if (view.words && view.words.leader !== data.leader && data.leader) mark(`node ${data.leader} leads`);
-    const isFirst = !view.words;
-    view.words = data;
-    showGroups(data);
-    $('all').hidden = !data.has_overview;
-    $('start').hidden = Object.keys(data.nodes).length < 3;
+    if (view.words && !view.lost && data.leader && view.words.leader !== data.leader) mark(`node ${data.leader} leads`);
     // A link can lead to a step of the tour: `/raft/#step-4`.
-    const [, step] = isFirst && location.hash.match(/^#step-([1-7])$/) || [];
-    if (step && !$('start').hidden) goTo(step - 1);
+    const [, step] = !view.words && location.hash.match(/^#step-([1-7])$/) || [];
+    Object.assign(view, { words: data, nodes: statuses, lost: null });
+    if (step && tour.isPossible()) tour.go(step - 1);
   }
+  if (view.lost) return;
+  view.at = Date.now();
   // The statuses of all nodes arrive at about the same time.
-  due ??= setTimeout(() => { due = null; if (!view.lostAt) show(); }, 40);
+  due ??= setTimeout(() => { due = null; show(); }, 40);
 };
 
-/** The picture stands still until the connection is back. */
 const lose = error => {
-  if (error?.status === 401) return ask('token', error);
-  view.lostAt ??= Date.now();
-  document.body.classList.add('lost');
-  const node = view.words?.collected_by;
-  // The members may talk to each other at other addresses than to browsers. Then this page can't know where they are.
-  const isKnown = view.words?.nodes[node]?.address === location.host.replace('localhost', '127.0.0.1');
-  const others = Object.entries(isKnown ? view.words.nodes : {}).filter(([id, { role }]) => role && id !== String(node));
-  say($('from'), `not connected since ${clock(view.lostAt)}`);
-  say($('headline'), node ? `The connection to node ${node} is lost.` : error?.status ? 'This node sends you no data.' : 'The node does not answer.');
-  say($('meaning'), node ? `The picture shows the cluster at ${clock(view.lostAt)}. This page tries to connect again every second.` : String(error?.message ?? ''));
-  const links = others.map(([id, { address }]) => html('a', { href: `${location.protocol}//${address}/raft/${location.search}` }, `node ${id}`));
-  $('advice').replaceChildren('Continue on ', ...links.flatMap((link, n) => (n ? [' or ', link] : [link])), '.');
-  $('advice').hidden = !links.length;
+  statuses = new Map();
+  view.lost = { error };
+  show();
+  if (view.words) showCurves(view);
+  if (error?.status === 401) ask('token', error);
 };
 
 // ---- the page itself
 $('all').hidden = !group();
 $('live').addEventListener('click', () => { stage.stop(); show(); });
 for (const kind of ['kill', 'pause']) {
-  $(kind).addEventListener('click', () => change('v1/fault', { node: Number(view.selected), kind }));
+  $(kind).addEventListener('click', () => {
+    say($('fault'), '');
+    change('v1/fault', { node: Number(view.selected), kind }).catch(error => say($('fault'), error.message));
+  });
 }
 $('group').addEventListener('change', () => { location.search = `group=${$('group').value}`; });
 $('close').addEventListener('click', () => open(view.selected));
@@ -160,9 +170,9 @@ $('snapshots').addEventListener('click', () => ask('snapshots'));
 addEventListener('keydown', event => {
   if (event.key === 'Escape' && view.selected && !$('ask').open) open(view.selected);
 });
-addEventListener('resize', () => { show(); showCurves(); });
+addEventListener('resize', () => { show(); if (view.words) showCurves(view); });
 
-const goTo = prepareTour(view, stage, isOpen => {
+const tour = prepareTour(view, stage, isOpen => {
   isTouring = isOpen;
   view.selected = null;
   show();
@@ -170,7 +180,7 @@ const goTo = prepareTour(view, stage, isOpen => {
 
 setInterval(everySecond, 1000);
 const frame = now => {
-  if (!view.lostAt && !calm.matches) ring.frame(now);
+  if ((!view.lost || stage.isPlaying) && !calm.matches) ring.frame(now);
   requestAnimationFrame(frame);
 };
 requestAnimationFrame(frame);

@@ -1,5 +1,5 @@
 // Draws the nodes in a ring, their election timers, and the messages between them.
-import { $, say, set, svg } from './dom.js';
+import { $, clock, say, set, svg } from './dom.js';
 
 export const calm = matchMedia('(prefers-reduced-motion: reduce)');
 
@@ -81,19 +81,19 @@ export class Ring {
   }
 
   /** Shows the current state. `each` is how many entries a block of the log stands for. */
-  update({ words, nodes, each, selected }) {
+  update({ words, nodes, each, selected, lost, at }) {
     const ids = Object.keys(words.nodes);
     if (this.#size?.name !== sizes().name || ids.join() !== [...this.#nodes.keys()].join()) this.#draw(ids);
-    const term = Math.max(...[...nodes.values()].map(({ status }) => status.term), 0);
-    const candidates = ids.filter(id => nodes.get(id)?.status.role === 'candidate');
+    const { term } = words, candidates = ids.filter(id => words.nodes[id].role === 'candidate');
     say(this.#layers.term, String(term || ''));
-    const { leader, won } = words.story.find(({ election }) => election)?.election ?? {};
-    const since = leader === words.leader ? `since ${new Date(won).toLocaleTimeString('en-GB', { timeStyle: 'short' })}` : '';
-    say(this.#layers.below, words.leader ? since : candidates.length ? 'election' : 'no leader');
+    const won = words.story.find(({ election }) => election?.term === term)?.time;
+    const since = won ? `since ${clock(won).replace(/:\d\d$/, '')}` : '';
+    const state = !words.leader ? (candidates.length ? 'election' : 'no leader') : words.nodes[words.leader]?.role ? since : 'leader is silent';
+    say(this.#layers.below, lost ? `at ${clock(at)}` : state);
     for (const id of ids) this.#update(id, words, nodes.get(id), selected === id);
     this.#connect(ids, words, nodes, String(words.leader ?? candidates[0] ?? ''));
     this.#send(words, nodes, each);
-    set($('ring'), { 'aria-label': `${words.summary.headline} Term ${term}.` });
+    set($('ring'), { 'aria-label': `${lost ? `At ${clock(at)}: ` : ''}${words.summary.headline} Term ${term}.` });
   }
 
   /** Creates all elements. This happens only if the members or the size of the window change. */
@@ -120,7 +120,7 @@ export class Ring {
     const beside = { x: (r + 20) * (isLeft ? -1 : 1), 'text-anchor': isLeft ? 'end' : 'start' };
     const name = svg('text', { class: 'name', y: -3, ...beside }), state = svg('text', { class: 'what', y: 16, ...beside });
     const parts = [circle('halo', r + 12.5), beat, circle('disc', r), circle('track', r + 7), timer, svg('text', { class: 'num', y: 9 }, id)];
-    const group = svg('g', { tabindex: 0, role: 'button', transform: `translate(${x} ${y})` }, ...parts, ...(hasRoom ? [name, state] : []));
+    const group = svg('g', { id: `node-${id}`, tabindex: 0, role: 'button', transform: `translate(${x} ${y})` }, ...parts, ...(hasRoom ? [name, state] : []));
     group.addEventListener('click', () => this.#open(id));
     group.addEventListener('keydown', event => {
       if (event.key !== 'Enter' && event.key !== ' ') return;
@@ -130,10 +130,9 @@ export class Ring {
     return { group, timer, beat, name, state, full: 0, left: null };
   }
 
-  #update(id, { leader, nodes }, known, isSelected) {
+  #update(id, { nodes }, known, isSelected) {
     const node = this.#nodes.get(id), { role, state, has_problem } = nodes[id];
-    const kind = String(leader) === id ? 'leader' : role || 'down';
-    set(node.group, { class: `node ${kind} ${isSelected ? 'selected' : ''}`, 'aria-label': `Node ${id}, ${role || 'down'}: ${state}`, 'aria-pressed': isSelected });
+    set(node.group, { class: `node ${role || 'down'} ${isSelected ? 'selected' : ''}`, 'aria-label': `Node ${id}, ${role || 'down'}: ${state}`, 'aria-pressed': isSelected });
     say(node.name, role && this.#size.name === 'large' ? `Node ${id}, ${role}` : `Node ${id}`);
     const left = role ? known?.status.election_in_ms ?? null : null;
     // Each heartbeat sets the timer back. If a timer is far below its usual value, no heartbeats arrive.

@@ -1,5 +1,5 @@
 // The guided tour: seven steps that explain Raft on the reader's own cluster.
-import { $, html, number, say } from './dom.js';
+import { $, clock, html, number, say } from './dom.js';
 import { replay } from './stage.js';
 
 const each = (ids, value) => Object.fromEntries(ids.map(id => [id, value]));
@@ -13,15 +13,15 @@ const elect = (time, term, b, voters) => [
   [time + 2400, { leader: b, [b]: ['leader', 'has a majority'] }],
 ];
 
-/** Each step has a text, and most have a scene. `a` is the leader, and `others` are all other nodes. */
+/** Each step has a text, and most have a scene. `a` leads in the scene, and `others` are all other voters. */
 const STEPS = [
   {
     head: 'One node leads',
-    text: ({ a, term }) => `Raft divides time into terms. Each term has at most one leader, and node ${a} leads in term ${number(term)}. Its heartbeats restart the election timers of the others, the arcs around them.`,
+    text: ({ now }) => `Raft divides time into terms. Each term has at most one leader. ${now} A leader’s heartbeats restart the election timers of the others, the arcs around them.`,
   },
   {
     head: 'A write becomes an entry',
-    text: ({ a }) => `A client can send a write to any node, which passes it on to the leader. Node ${a} appends it to its log as a new entry, and sends the entry to the others. Each of them acknowledges it.`,
+    text: () => 'A client can send a write to any node, which passes it on to the leader. The leader appends it to its log as a new entry, and sends the entry to the others. Each of them acknowledges it.',
     scene: ({ a, others }) => [
       [0, { leader: a, [a]: ['leader', 'sends an entry'] }, send('entry', a, others)],
       [1100, each(others, ['follower', 'stores the entry'])],
@@ -30,7 +30,7 @@ const STEPS = [
   },
   {
     head: 'An entry is safe on a majority',
-    text: ({ size, majority }) => `As soon as ${majority} of ${size} nodes have the entry on disk, it is committed: no failure of a minority can remove it. Only then does the client get its answer. In the log below, committed blocks are dark.`,
+    text: ({ size, majority }) => `As soon as ${majority} of ${size} nodes have the entry on disk, it is committed: no failure of a minority can remove it. Only then does the client get its answer. In the log below, committed blocks are strongly coloured.`,
     scene: ({ a, others, majority }) => {
       const [fast, slow] = [others.slice(0, majority - 1), others.slice(majority - 1)];
       return [
@@ -43,7 +43,7 @@ const STEPS = [
   },
   {
     head: 'If the leader fails, the others elect a new one',
-    text: ({ election }) => `Without heartbeats, a timer runs out. Its node begins a new term, and asks the others for votes. They vote only for a log that is at least as new as their own. So the winner, which has a majority, has every committed entry.${election ? ' You see the latest election of your cluster.' : ''}`,
+    text: ({ election }) => `Without heartbeats, a timer runs out. Its node begins a new term, and asks the others for votes. They vote only for a log that is at least as new as their own. So the winner, which has a majority, has every committed entry.${election ? ' You see a real election of your cluster.' : ''}`,
     replay: true,
     scene: ({ a, b, term, alive }) => [
       [0, { term, leader: null, [a]: ['', 'has failed'] }],
@@ -92,39 +92,47 @@ const STEPS = [
   },
 ];
 
+const voters = ({ nodes }) => Object.keys(nodes).filter(id => nodes[id].role !== 'learner');
+
+const whoLeads = ({ words: { leader, nodes, term }, lost, at }) => {
+  if (lost) return `The picture is from ${clock(at)}, so this page does not know who leads.`;
+  return nodes[leader]?.role === 'leader' ? `Node ${leader} leads in term ${number(term)}.` : 'At the moment, no node in the picture leads.';
+};
+
+/** Shows a step, and returns what its text depends on. */
 const show = (step, view, stage) => {
-  const ids = Object.keys(view.words.nodes), a = String(view.words.leader ?? ids[0]), others = ids.filter(id => id !== a);
-  const [b, ...alive] = others, election = view.words.story.find(({ election: its }) => its)?.election;
-  const term = Math.max(...[...view.nodes.values()].map(({ status }) => status.term));
+  const ids = voters(view.words), a = ids.find(id => id === String(view.words.leader)) ?? ids[0], others = ids.filter(id => id !== a);
+  const [b, ...alive] = others, { term } = view.words, election = view.words.story.find(({ election: its }) => its)?.election;
   const about = { a, b, c: alive[0], others, alive, election, term, size: ids.length, majority: Math.floor(ids.length / 2) + 1 };
-  const { head, text, scene, replay: isReplay } = STEPS[step];
+  const { head, scene, replay: isReplay } = STEPS[step];
   say($('tour-name'), head);
-  say($('tour-text'), text(about));
   $('steps').replaceChildren(...STEPS.map((_, n) => html('i', n <= step ? { class: 'on' } : {})));
   $('steps').setAttribute('aria-label', `Step ${step + 1} of ${STEPS.length}`);
   say($('next'), step + 1 < STEPS.length ? 'Next' : 'End the tour');
   $('back').disabled = step === 0;
   $('end').hidden = step + 1 === STEPS.length;
-  if (isReplay && election) stage.play(view, replay(election, ids));
+  if (isReplay && election) stage.play(view, replay(election, Object.keys(view.words.nodes)));
   else if (scene) stage.play(view, { title: 'Simulation. Your cluster is not affected', scene: scene(about) });
   else stage.stop();
+  return about;
 };
 
 /** Prepares the buttons of the tour. `change` is called when the tour begins or ends. */
 export const prepareTour = (view, stage, change) => {
-  let step = 0;
+  let step = STEPS.length, about = null;
   const go = to => {
     step = to;
     const isOver = step === STEPS.length;
     $('tour').hidden = isOver;
     if (isOver) stage.stop();
-    else show(step, view, stage);
+    else about = show(step, view, stage);
+    if (!isOver) $('tour-name').focus({ preventScroll: innerWidth > 760 });
     change(!isOver);
-    if (!isOver) $('tour-name').focus({ preventScroll: true });
   };
   $('next').addEventListener('click', () => go(step + 1));
   $('back').addEventListener('click', () => go(step - 1));
   $('end').addEventListener('click', () => go(STEPS.length));
   $('start').addEventListener('click', () => go(0));
-  return go;
+  const update = () => step < STEPS.length && say($('tour-text'), STEPS[step].text({ ...about, now: whoLeads(view) }));
+  return { go, update, isPossible: () => voters(view.words).length >= 3 };
 };

@@ -65,3 +65,14 @@ fn numbers_have_commas() {
         assert_eq!(grouped(number), text);
     }
 }
+
+#[test]
+fn only_the_leader_of_the_verdict_has_that_role() {
+    let mut three = reports(&[1, 2, 3]);
+    edit(&mut three, 1, |old| {
+        (old.role, old.leader, old.term) = (Role::Leader, Some(old.id), Term(old.term.0 - 1))
+    });
+    let words = words(three);
+    let roles = Vec::from_iter(words.nodes.values().map(|node| node.role.as_str()));
+    assert_eq!((roles, words.leader), (vec!["unconfirmed", "leader", "follower"], Some(NodeId(2))));
+}
