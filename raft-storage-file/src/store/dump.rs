@@ -30,7 +30,7 @@ use super::{
     catalog::CATALOG,
     database::Database,
     export::Export,
-    key::{Encode, Shape, row_key},
+    key::{Shape, row_key, take_table_name},
     opening::Place,
     queue::Head,
     queue_readers::QueueReaders,
@@ -130,7 +130,7 @@ impl Dump {
         let mut rows = Reader::new(snapshot, self.schema)?;
         while let Some((stored, value)) = rows.next_row()? {
             let mut rest = &*stored;
-            let name = String::take_from(&mut rest).unwrap_or_default();
+            let name = take_table_name(&mut rest).unwrap_or_default();
             match self.table(&name) {
                 _ if stored == CAPACITIES_KEY => {
                     let capacities = Capacities::decode(&value)?.without_shapes();

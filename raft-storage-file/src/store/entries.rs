@@ -140,9 +140,20 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Adds the entry of an older row. Returns whether that is a new duplicate in a unique index.
-    pub(super) fn fill_entry(&mut self, index: &dyn AnyIndex, entry: &Entry) -> Result<bool, StoreError> {
-        let is_new: bool = !self.set_derived(&entry.bytes, Some(Vec::new()))?;
-        Ok(is_new && index.info().is_unique && self.has_duplicate(entry)?)
+    /// Adds the entries of older rows. Returns the number of new duplicates in a unique index.
+    pub(super) fn fill_entries(
+        &mut self,
+        index: &dyn AnyIndex,
+        mut entries: Vec<Entry>,
+    ) -> Result<u64, StoreError> {
+        entries.sort_unstable_by(|first, second| first.bytes.cmp(&second.bytes));
+        let (is_unique, mut duplicates): (bool, u64) = (index.info().is_unique, 0);
+        let appended: usize =
+            if is_unique { 0 } else { self.append(entries.iter().map(|it| (&it.bytes[..], &[][..])))? };
+        for entry in &entries[appended..] {
+            let is_new: bool = !self.set_derived(&entry.bytes, Some(Vec::new()))?;
+            duplicates += u64::from(is_new && is_unique && self.has_duplicate(entry)?);
+        }
+        Ok(duplicates)
     }
 }

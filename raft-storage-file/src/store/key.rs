@@ -1,5 +1,7 @@
 //! Encodes keys so that their bytes sort like the keys, and no key is a prefix of another one of its type.
 
+use std::borrow::Cow;
+
 use raft_actor::ClusterTime;
 
 pub(super) use self::sealed::{Encode, Shape};
@@ -106,6 +108,14 @@ pub(super) fn row_key<K: Key + ?Sized>(table: &str, key: &K) -> Vec<u8> {
     table.append_to(&mut bytes);
     key.append_to(&mut bytes);
     bytes
+}
+
+/// Takes the name of the table from a [`row_key`].
+pub(super) fn take_table_name<'a>(key: &mut &'a [u8]) -> Option<Cow<'a, str>> {
+    let (name, rest) = key.split_at(key.iter().position(|byte| *byte == 0)?);
+    let Some(rest) = rest.strip_prefix(&[0, 0]) else { return String::take_from(key).map(Cow::Owned) };
+    *key = rest;
+    str::from_utf8(name).ok().map(Cow::Borrowed)
 }
 
 /// Returns the first bytes after all those that begin with this [`row_key`].

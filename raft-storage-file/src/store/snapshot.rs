@@ -10,7 +10,7 @@ use raft_actor::{Encoding, StateMachineError, entry::SnapshotMeta};
 use super::{
     capacities::{CAPACITIES_KEY, Capacities},
     catalog::{CATALOG, Catalog},
-    key::Encode,
+    key::take_table_name,
     table::Schema,
     transaction::View,
 };
@@ -54,7 +54,7 @@ impl<'a> Reader<'a> {
         bytes.take(MARK.len() as u64).read_to_end(&mut mark)?;
         match mark.strip_prefix(&MARK[..7]) {
             _ if mark == MARK => Ok(Reader {
-                bytes: BufReader::new(bytes),
+                bytes: BufReader::with_capacity(1 << 16, bytes),
                 schema,
                 previous_key: Vec::new(),
                 tables_with_rows: BTreeSet::new(),
@@ -116,11 +116,19 @@ impl<'a> Reader<'a> {
             return Err("the keys in the snapshot do not ascend; use another snapshot or backup".into());
         }
         self.previous_key.clone_from(&key);
-        self.tables_with_rows.extend(String::take_from(&mut &*key));
+        let table = take_table_name(&mut &*key)
+            .filter(|it| self.tables_with_rows.last().is_none_or(|last| last != it));
+        self.tables_with_rows.extend(table.map(String::from));
         Ok(Some((key, self.part()?)))
     }
 
     fn part(&mut self) -> Result<Vec<u8>, StateMachineError> {
+        if let Some((length, rest)) = self.bytes.buffer().split_first_chunk()
+            && let Some(part) = rest.get(..u32::from_le_bytes(*length) as usize).map(<[u8]>::to_vec)
+        {
+            self.bytes.consume(size_of::<u32>() + part.len());
+            return Ok(part);
+        }
         let length = u32::from_le_bytes(self.exactly(4)?[..].try_into()?);
         self.exactly(length as usize)
     }

@@ -42,7 +42,7 @@ impl Transaction<'_> {
         if self.catalog()?.next_step().is_none_or(|due| due > at.time) {
             return Ok(has_started);
         }
-        self.step(at.time.after(PAUSE)).map(|()| true)
+        self.step(at.time.after(PAUSE), STEP_ROWS).map(|()| true)
     }
 
     /// Begins what this version asks for, and returns whether there was anything.
@@ -74,15 +74,15 @@ impl Transaction<'_> {
     }
 
     /// Takes one step, and sets the time of the next. Indexes come first, because requests wait for them.
-    pub(super) fn step(&mut self, due: ClusterTime) -> Result<(), StoreError> {
+    pub(super) fn step(&mut self, due: ClusterTime, rows: usize) -> Result<(), StoreError> {
         let catalog = self.catalog()?;
         if let Some((name, head)) = catalog.indexes.iter().find(|(_, head)| head.below.is_some()) {
             let (name, mut head): (String, IndexHead) = (name.clone(), head.clone());
-            self.fill(&name, &mut head)?;
+            self.fill(&name, &mut head, rows)?;
             self.change_catalog(|it| (it.due, _) = (due, it.indexes.insert(name, head)))
         } else if let Some((name, dropped)) = catalog.dropped.iter().find(|(_, it)| it.has_rows) {
             let (name, mut dropped): (String, Dropped) = (name.clone(), dropped.clone());
-            self.empty(&name, &mut dropped)?;
+            self.empty(&name, &mut dropped, rows)?;
             self.change_catalog(|it| (it.due, _) = (due, it.dropped.insert(name, dropped)))
         } else {
             Ok(())
@@ -90,29 +90,27 @@ impl Transaction<'_> {
     }
 
     /// Goes backwards, so that new rows with ascending keys can't prolong it.
-    fn fill(&mut self, name: &str, head: &mut IndexHead) -> Result<(), StoreError> {
+    fn fill(&mut self, name: &str, head: &mut IndexHead, rows: usize) -> Result<(), StoreError> {
         let index = self.schema.named(name).and_then(|it| it.as_index());
         let index =
             index.ok_or_else(|| StoreError::new(format!("`Store::TABLES` lacks the index `{name}`")))?;
         let (mut entries, mut last) = (Vec::new(), None);
-        for row in self.raw_scan(&row_key(&head.table, &()), head.below.as_deref())?.rev().take(STEP_ROWS) {
+        for row in self.raw_scan(&row_key(&head.table, &()), head.below.as_deref())?.rev().take(rows) {
             let (key, value) = row?;
             entries.append(&mut entries_of(&[index], &key, Some(&value))?);
             last = Some(key.into());
         }
         head.rows += entries.len() as u64;
-        head.below = last.filter(|_| entries.len() == STEP_ROWS);
-        for entry in entries.iter().flatten() {
-            head.duplicates += u64::from(self.fill_entry(index, entry)?);
-        }
+        head.below = last.filter(|_| entries.len() == rows);
+        head.duplicates += self.fill_entries(index, entries.into_iter().flatten().collect())?;
         Ok(())
     }
 
-    fn empty(&mut self, name: &str, dropped: &mut Dropped) -> Result<(), StoreError> {
+    fn empty(&mut self, name: &str, dropped: &mut Dropped, count: usize) -> Result<(), StoreError> {
         let start: Vec<u8> = row_key(name, &());
-        let rows = self.raw_scan(&start, Some(&after(start.clone())))?.take(STEP_ROWS);
+        let rows = self.raw_scan(&start, Some(&after(start.clone())))?.take(count);
         let keys: Vec<Vec<u8>> = rows.map(|row| Ok(row?.0)).collect::<Result<_, StoreError>>()?;
-        (dropped.rows, dropped.has_rows) = (dropped.rows + keys.len() as u64, keys.len() == STEP_ROWS);
+        (dropped.rows, dropped.has_rows) = (dropped.rows + keys.len() as u64, keys.len() == count);
         keys.iter().try_for_each(|key| self.set_derived(key, None).map(drop))
     }
 }

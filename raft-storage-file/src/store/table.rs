@@ -17,7 +17,7 @@ use self::catalog::CATALOG;
 pub(super) use self::sealed::{AnyIndex, Declared, IndexInfo, Kind, Queue};
 use super::{
     error::StoreError,
-    key::{Encode, Key, Shape},
+    key::{Encode, Key, Shape, take_table_name},
 };
 
 /// An ordered map on disk. Declare it in [`tables!`](super::tables).
@@ -317,8 +317,7 @@ impl Schema {
 
     /// Decodes a row of any table, and hashes its value. Returns 0 for a table that this build does not have.
     pub(super) fn hash_row(self, mut key: &[u8], value: &[u8]) -> Result<u64, StoreError> {
-        let name =
-            String::take_from(&mut key).ok_or_else(|| StoreError::new("a row names no table".into()))?;
+        let name = take_table_name(&mut key).ok_or_else(|| StoreError::new("a row names no table".into()))?;
         let hash = self.named(&name).map_or(Ok(0), |table| table.hash_row(key, value));
         hash.map_err(|cause| StoreError::undecodable(&name, cause))
     }

@@ -284,6 +284,32 @@ impl<'a> Transaction<'a> {
         self.store(key, value, false)
     }
 
+    /// Adds rows for as long as their keys ascend within one gap between stored keys, and returns their
+    /// number. This is several times as fast as [`Transaction::set_derived`].
+    pub(super) fn append<'r>(
+        &mut self,
+        new: impl IntoIterator<Item = (&'r [u8], &'r [u8])>,
+    ) -> Result<usize, StoreError> {
+        let Source::Write(rows) = &mut self.view.source else {
+            unreachable!("`new` opens the rows for writing")
+        };
+        let (mut new, mut count) = (new.into_iter().peekable(), 0);
+        let Some(&(first, _)) = new.peek() else { return Ok(0) };
+        let appended = self.view.health.guard(|| {
+            let mut gap = rows.lower_bound_mut(Bound::Included(first))?;
+            for (key, value) in new {
+                match gap.insert_before(key, &*with_checksum(key, value.to_vec())) {
+                    Err(redb::CursorError::UnorderedKey) => break,
+                    inserted => inserted?,
+                }
+                self.change.add(Size::default(), Size::of_row(key, value.len()));
+                count += 1;
+            }
+            Ok(gap.close()?)
+        });
+        self.noted(appended).map(|()| count)
+    }
+
     fn store(&mut self, key: &[u8], value: Option<Vec<u8>>, is_result: bool) -> Result<bool, StoreError> {
         let Source::Write(rows) = &mut self.view.source else {
             unreachable!("`new` opens the rows for writing")

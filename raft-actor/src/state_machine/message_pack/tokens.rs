@@ -134,6 +134,15 @@ impl<'a> Tokens<'a> {
     pub fn value(&mut self) -> Result<&'a [u8], Error> {
         let (all, mut left) = (self.0, 1_u64);
         while left > 0 {
+            // Most tokens are the names of fields, and this check is much faster than that for UTF-8.
+            if let Some((marker, rest)) = self.0.split_first()
+                && let Marker::FixStr(length) = Marker::from_u8(*marker)
+                && let Some((name, rest)) = rest.split_at_checked(length.into())
+                && name.is_ascii()
+            {
+                (self.0, left) = (rest, left - 1);
+                continue;
+            }
             left = match self.next()? {
                 Token::Array(count) => left.saturating_add(count as u64),
                 Token::Map(count) => left.saturating_add(2 * count as u64),

@@ -8,7 +8,9 @@ use std::{
 
 use raft_actor::{
     Encoding,
-    internal::offline::{Origin, Recode, SKIPPED, is_serde_snapshot, saved_keys, saved_sessions},
+    internal::offline::{
+        Origin, Recode, SKIPPED, is_serde_snapshot, saved_keys, saved_sessions, without_mark,
+    },
     sessions::SessionTable,
 };
 
@@ -111,6 +113,11 @@ fn write_sessions(
     lines: &mut Lines<'_>,
 ) -> Result<()> {
     let write_output = |lines: &mut Lines<'_>, owner: &[(&str, &[u8])], stored: &[u8]| -> Result<()> {
+        if let Some(output) = without_mark(stored).filter(|_| encoding == Encoding::MessagePack)
+            && lines.accepts_as_stored(output, recode)
+        {
+            return lines.write(&[owner, &[("output", output)]].concat());
+        }
         // To a node of this build, an output that it can't decode is gone, too.
         let last = match stored == SKIPPED {
             true => ("skipped", pack(&true)),

@@ -4,13 +4,14 @@ use std::{
     cell::Cell,
     collections::BTreeMap,
     fmt::Display,
-    io::{self, BufReader, Read, Write},
+    io::{self, BufRead, BufReader, Read, Write},
+    panic::catch_unwind,
 };
 
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use raft_actor::{
     StateMachineError,
-    internal::offline::{Fault, Token, Tokens, decode_edited, difference},
+    internal::offline::{Fault, Origin, Recode, Token, Tokens, decode_edited, difference},
 };
 use raft_actor_client::printable;
 use serde::{Serialize, de::DeserializeOwned};
@@ -23,6 +24,9 @@ use super::{
     json,
     packing::Packed,
 };
+
+/// Most lines are shorter.
+const LINE_BYTES: usize = 512;
 
 /// Writes lines.
 pub(super) struct Lines<'a> {
@@ -48,7 +52,8 @@ impl<'a> Lines<'a> {
     }
 
     pub(super) fn write(&mut self, fields: &[(&str, &[u8])]) -> Result<()> {
-        let mut text = self.shard.map_or(String::new(), |shard| format!(r#","shard":{shard}"#));
+        let mut text = String::with_capacity(LINE_BYTES);
+        text.extend(self.shard.map(|shard| format!(r#","shard":{shard}"#)));
         let mut listed = ListedFloats::default();
         for (field, value) in fields {
             text.extend([",\"", field, "\":"]);
@@ -61,11 +66,18 @@ impl<'a> Lines<'a> {
         listed.write(&mut text);
         self.counts.add(fields);
         text.replace_range(..1, "{");
-        if !text.bytes().all(|byte| byte < 0x7F) {
+        if !text.is_ascii() || text.contains('\x7F') {
             text = printable(&text);
         }
         text.push_str("}\n");
         Ok(self.out.write_all(text.as_bytes())?)
+    }
+
+    /// Replaces [`Lines::check`] for most rows and outputs. Returns whether an import gives these very bytes.
+    pub(super) fn accepts_as_stored(&mut self, value: &[u8], recode: Recode) -> bool {
+        self.floats = WholeFloats::default();
+        let returns = || recode(value, Origin::Text).is_ok_and(|imported| imported == value);
+        json::is_plain(value) && catch_unwind(returns).unwrap_or(false)
     }
 
     /// Precedes the lines of a value. Fails if an import would give another value. `import` decodes one, and
@@ -180,18 +192,32 @@ pub(super) fn in_line<E: Display>(number: u64) -> impl Fn(E) -> StateMachineErro
 /// Visits each object. It may span several lines, and the file may be UTF-16 or have a byte order mark.
 pub(super) fn read(file: impl Read, visit: &mut dyn FnMut(Line<'_>) -> Result<()>) -> Result<()> {
     let text = DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(file);
+    let (mut text, mut line, mut done) = (BufReader::with_capacity(1 << 16, text), Vec::new(), 0);
+    let unreadable = |error: io::Error| format!("cannot read the file: {error}");
+    let mut visit = |number: u64, object: &[u8]| {
+        Line::new(number, object).and_then(|it| it.with_floats(&mut *visit)).map_err(in_line(number))
+    };
+    // serde_json reads a string much faster than a stream, so this loop runs while each line is an object.
+    while text.read_until(b'\n', &mut line).map_err(unreadable)? > 0
+        && let Some(Ok(Packed(object))) = str::from_utf8(&line).ok().map(Packed::parse)
+    {
+        done += 1;
+        visit(done, &object)?;
+        line.clear();
+    }
+    // The empty lines keep the numbers in serde_json's errors right.
+    let text = BufReader::new(io::repeat(b'\n').take(done).chain(line.as_slice()).chain(text));
     let start: Cell<Option<u64>> = Cell::default();
-    let text = BufReader::with_capacity(1 << 16, text);
     let counted = Counted { text, line: 1, start: &start, character: Vec::new() };
     for object in
         super::packing::unlimited(serde_json::Deserializer::from_reader(counted)).into_iter::<Packed>()
     {
         let number = start.take().unwrap_or(1);
         let Packed(object) = object.map_err(|error| match error.is_io() {
-            true => format!("cannot read the file: {}", io::Error::from(error)),
+            true => unreadable(error.into()),
             false => format!("line {number} is not valid JSON: {error}"),
         })?;
-        Line::new(number, &object).and_then(|it| it.with_floats(&mut *visit)).map_err(in_line(number))?;
+        visit(number, &object)?;
     }
     Ok(())
 }

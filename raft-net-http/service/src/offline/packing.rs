@@ -41,7 +41,7 @@ pub(super) fn unlimited<'a, R: serde_json::de::Read<'a>>(
 
 impl<'de> Deserialize<'de> for Packed {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Packed, D::Error> {
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(256);
         Append(&mut bytes, 0).deserialize(from).map(|()| Packed(bytes))
     }
 }

@@ -1,6 +1,6 @@
 //! The lines of an export that contain the tables of a store.
 
-use std::{collections::BTreeMap, io::Read, path::Path};
+use std::{borrow::Cow, collections::BTreeMap, io::Read, path::Path};
 
 use raft_actor::{SnapshotView, internal::offline::Origin};
 use raft_storage_file::internal::{Dump, Importer, Item, TableTypes};
@@ -31,8 +31,11 @@ pub(super) fn export(dump: Dump, snapshot: &mut dyn Read, lines: &mut Lines<'_>)
 pub(super) fn write_row(table: &TableTypes, key: &[u8], value: &[u8], lines: &mut Lines<'_>) -> Result<()> {
     let &TableTypes { name, recode, .. } = table;
     let in_row = |error| format!("the row {} of the table `{name}`: {error}", shown(key));
-    let value = recode(value, Origin::Row).map_err(|fault| in_row(fault.into()))?;
-    lines.check(&value, |imported| recode(imported, Origin::Text)).map_err(in_row)?;
+    let mut value: Cow<'_, [u8]> = value.into();
+    if !lines.accepts_as_stored(&value, recode) {
+        value = recode(&value, Origin::Row).map_err(|fault| in_row(fault.into()))?.into();
+        lines.check(&value, |imported| recode(imported, Origin::Text)).map_err(in_row)?;
+    }
     lines.write(&[("table", &pack(&name)), ("key", key), ("value", &value)])
 }
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, io};
 use raft_harness::shapes::{Shape, Shelf, shapes};
 use raft_service::{
     Conversion, Position, ShardedService, SnapshotView, StateMachine, StateMachineError,
-    store::{self, AnyTable, Store, StoreResult, Table, Transaction},
+    store::{self, AnyTable, Index, Store, StoreResult, Table, Transaction},
 };
 use serde::{Deserialize, Serialize};
 
@@ -207,4 +207,60 @@ async fn an_export_names_what_it_cannot_keep() {
         );
     }
     assert!(!Path::new(&folder.path("partial")).exists());
+}
+
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Note {
+    #[serde(default)]
+    topic: u32,
+    text: String,
+}
+
+#[derive(PartialEq, Serialize, Deserialize)]
+struct OldNote {
+    text: String,
+}
+
+const NOTES: Table<u32, Note> = Table::new("notes");
+const OLD_NOTES: Table<u32, OldNote> = Table::new("notes");
+const BY_TOPIC: Index<u32, Note, u32> = NOTES.index("topics", |_, note| note.topic);
+
+struct Notes<const IS_OLD: bool>;
+
+impl<const IS_OLD: bool> Store for Notes<IS_OLD> {
+    type Command = ();
+    type Output = ();
+    const TABLES: &[&dyn AnyTable] = if IS_OLD { &[&OLD_NOTES] } else { &[&NOTES, &BY_TOPIC] };
+
+    fn apply(_: &mut Transaction, _: Position, (): ()) -> StoreResult<()> {
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn an_export_adds_new_fields_and_an_import_indexes_rows_in_any_order() {
+    let folder = Folder::new();
+    let (empty, old, program) =
+        (empty_backup(&folder).await, folder.path("old"), store::builder::<Notes<false>>);
+    let note = OldNote { text: "a \"\\\n\x7f".to_owned() };
+    empty().into_store::<Notes<true>>(&old, |it, _| Ok(it.insert(OLD_NOTES, &0, &note)?)).unwrap();
+    let exported: String = program().run(&["export", &old]).unwrap();
+    assert!(exported.contains(r#"{"topic":0,"text":"a \"\\\n\u007f"}"#), "{exported}");
+
+    // One large row makes the index take several steps.
+    for large in [0, 1 << 20] {
+        let line = |id: u32| {
+            let (topic, text) = (id % 7, "x".repeat(if id == 1 { large } else { 0 }));
+            format!(
+                "{{\"table\":\"notes\",\"key\":{id},\"value\":{{\"topic\":{topic},\"text\":\"{text}\"}}}}\n"
+            )
+        };
+        let lines: String = (100..200).chain(1..100).chain(200..300).map(line).collect();
+        let backup = folder.import(program(), exported.clone() + &lines, &format!("new-{large}")).unwrap();
+        let tables = Conversion::from_store::<Notes<false>>(backup).unwrap().0;
+        let rows = tables.index(BY_TOPIC).unwrap().unwrap().rows().unwrap();
+        let mut expected: Vec<u32> = (0..300).collect();
+        expected.sort_by_key(|id| id % 7);
+        assert_eq!(Vec::from_iter(rows.map(|row| row.unwrap().0)), expected);
+    }
 }

@@ -106,7 +106,11 @@ fn an_error_names_the_line_and_the_field() {
         (r#""key":"clock""#, r#""key":"clock","note":1"#, &["line 3", "`note` is unknown"]),
         (r#""field":"lots","key":"clock""#, r#""field":"lot","key":"clock""#, &["line 3", "`lot` is not"]),
         (r#""delivered":5"#, r#""delivered":-5"#, &["line 2", "`effects.delivered`"]),
-        (r#""key":"clock""#, "\"key\":\u{201c}clock\u{201d}", &["line 3 is not valid JSON"]),
+        (
+            r#""key":"clock""#,
+            "\"key\":\u{201c}clock\u{201d}",
+            &["line 3 is not valid JSON", "at line 3 column"],
+        ),
         (r#""output":"a""#, r#""output":1"#, &["line 9", "in `output`"]),
         (r#"{"session":8,"#, r#"{"session":7,"#, &["line 9", "`session` 7 is missing"]),
         (r#"{"$int":"#, r#"{"$bytes":1,"x":"#, &["line 8", "in `session`", "`client`"]),

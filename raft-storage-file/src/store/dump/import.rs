@@ -17,7 +17,10 @@ use crate::store::{capacities::Capacities, database::Database, transaction::Tran
 
 /// The size of the rows in one transaction.
 const BATCH_BYTES: usize = 16 << 20;
-const STEPS_PER_BATCH: usize = 1000;
+/// The size of the rows whose entries one step sorts and adds to an index.
+const STEP_BYTES: usize = 128 << 20;
+/// A transaction ends once its steps have read this many rows.
+const BATCH_ROWS: usize = 200_000;
 
 /// Gets the name of a queue and the number of its first event. Returns the numbers of the last dropped and
 /// the last delivered event, if the export has them.
@@ -30,6 +33,7 @@ pub struct Importer {
     /// The number, the key and the value of each row that is not in the database yet.
     rows: Vec<(u64, Vec<u8>, Vec<u8>)>,
     bytes: usize,
+    row_bytes_max: usize,
     repeated: Option<u64>,
     capacities: Option<Capacities>,
 }
@@ -38,7 +42,15 @@ impl Importer {
     /// Creates the temporary database in `folder`.
     pub fn new(dump: Dump, folder: &Path) -> Result<Importer> {
         let (rows, bytes, repeated, capacities) = Default::default();
-        Ok(Importer { dump, database: dump.create(folder)?, rows, bytes, repeated, capacities })
+        Ok(Importer {
+            dump,
+            database: dump.create(folder)?,
+            rows,
+            bytes,
+            row_bytes_max: 1,
+            repeated,
+            capacities,
+        })
     }
 
     /// Returns whether this replaces earlier capacities.
@@ -49,7 +61,8 @@ impl Importer {
     /// Adds a row in its stored form. `number` identifies it for [`Importer::first_repeated`].
     pub fn add_row(&mut self, number: u64, key: Vec<u8>, value: Vec<u8>) -> Result<()> {
         self.dump.schema.check_row(&key, &value)?;
-        self.bytes += key.len() + value.len() + size_of::<(u64, Vec<u8>, Vec<u8>)>();
+        let bytes: usize = key.len() + value.len() + size_of::<(u64, Vec<u8>, Vec<u8>)>();
+        (self.bytes, self.row_bytes_max) = (self.bytes + bytes, self.row_bytes_max.max(bytes));
         self.rows.push((number, key, value));
         if self.bytes >= BATCH_BYTES { self.store() } else { Ok(()) }
     }
@@ -65,7 +78,9 @@ impl Importer {
         self.dump.write(
             &self.database,
             Box::new(|tables| {
-                for (number, key, value) in rows {
+                let appended: usize =
+                    tables.append(rows.iter().map(|(_, key, value)| (&key[..], &value[..])))?;
+                for (number, key, value) in rows.into_iter().skip(appended) {
                     if tables.set(&key, Some(value))? {
                         repeated.get_or_insert(number);
                     }
@@ -97,16 +112,16 @@ impl Importer {
                 Ok(tables.start_in(version).map(drop)?)
             }),
         )?;
-        while take_steps(self.dump, &self.database)? {}
+        while take_steps(self.dump, &self.database, STEP_BYTES.div_ceil(self.row_bytes_max))? {}
         self.dump.snapshot(&self.database)
     }
 }
 
 /// Fills indexes and empties dropped tables for one transaction. Returns whether steps remain.
-fn take_steps(dump: Dump, database: &Database) -> Result<bool> {
+fn take_steps(dump: Dump, database: &Database, step_rows: usize) -> Result<bool> {
     let mut has_more: bool = false;
     let steps = |tables: &mut Transaction<'_>| {
-        (0..STEPS_PER_BATCH).try_for_each(|_| tables.step(ClusterTime(0)))?;
+        (0..BATCH_ROWS.div_ceil(step_rows)).try_for_each(|_| tables.step(ClusterTime(0), step_rows))?;
         let catalog = tables.catalog()?;
         has_more = catalog.next_step().is_some();
         for (name, head) in catalog.indexes.iter().filter(|(_, head)| !has_more && head.duplicates > 0) {

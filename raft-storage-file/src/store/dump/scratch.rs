@@ -48,7 +48,7 @@ impl Disk for ScratchDisk {
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        let file = RealDisk.open(tempfile::NamedTempFile::new_in(&self.folder)?.path())?;
+        let file = Arc::new(Unsynced(RealDisk.open(tempfile::NamedTempFile::new_in(&self.folder)?.path())?));
         self.files().insert(path.to_owned(), file.clone());
         Ok(file)
     }
@@ -75,5 +75,31 @@ impl Disk for ScratchDisk {
 
     fn free_bytes(&self, _: &Path) -> Option<u64> {
         RealDisk.free_bytes(&self.folder)
+    }
+}
+
+/// No crash leaves the file behind, so an fsync would only cost time.
+#[derive(Debug)]
+struct Unsynced(Arc<dyn DiskFile>);
+
+impl DiskFile for Unsynced {
+    fn size(&self) -> io::Result<u64> {
+        self.0.size()
+    }
+
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.0.read_at(offset, buffer)
+    }
+
+    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.0.write_at(offset, bytes)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn set_size(&self, bytes: u64) -> io::Result<()> {
+        self.0.set_size(bytes)
     }
 }
