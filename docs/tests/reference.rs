@@ -39,7 +39,11 @@ const SETTINGS: [(&str, &str); 12] = [
         "client_batches forward_writes idle_timeout_ms upload_bytes_max pending_writes_max \
          pending_write_bytes_max pending_reads_max",
     ),
-    ("idempotency keys", "idempotency_key_lifetime idempotency_keys_max idempotency_user_keys_max"),
+    (
+        "idempotency keys",
+        "idempotency_key_lifetime idempotency_keys_max idempotency_user_keys_max \
+                          idempotency_node_keys_max",
+    ),
     ("the state machine", "command_bytes_max version_max apply_inline skip_panics accept_build"),
     (
         "replication",

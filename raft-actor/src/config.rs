@@ -168,11 +168,15 @@ pub struct Config {
     /// counts. `None` means an hour. Default: None.
     pub idempotency_key_lifetime: Option<Duration>,
     /// Maximum number of idempotency keys. Writes with further keys are refused, and the last eighth is kept
-    /// for users with few keys. At least 1. With shards, the limit applies to each shard. `None` means four
-    /// million, which shards divide down to 572,000 each. Default: None.
+    /// for users with few keys. At least 1. With shards, the limit applies to each shard. `None` means 32
+    /// million with the store, and otherwise four million, which shards divide down to 572,000 each.
+    /// Default: None.
     pub idempotency_keys_max: Option<u64>,
     /// The same limit for the keys of one user. `None` means no limit. Default: None.
     pub idempotency_user_keys_max: Option<u64>,
+    /// With shards, the same limit for the keys of all shards on a node. Its data groups get equal shares.
+    /// `None` means eight million. Default: None.
+    pub idempotency_node_keys_max: Option<u64>,
     /// The directory with a certificate of a public CA, which the server of `raft-net-http` presents to
     /// callers that ask for one of its names. The node itself ignores this. The server gets it only from
     /// `Settings`. Default: None.
@@ -231,6 +235,7 @@ impl Default for Config {
             idempotency_key_lifetime: None,
             idempotency_keys_max: None,
             idempotency_user_keys_max: None,
+            idempotency_node_keys_max: None,
             public_certs: None,
         }
     }
@@ -378,5 +383,6 @@ impl Config {
         );
         rule(self.idempotency_keys_max != Some(0), "idempotency_keys_max must be at least 1");
         rule(self.idempotency_user_keys_max != Some(0), "idempotency_user_keys_max must be at least 1");
+        rule(self.idempotency_node_keys_max != Some(0), "idempotency_node_keys_max must be at least 1");
     }
 }

@@ -27,6 +27,7 @@ pub use crate::{
         comparison::check_unchanged,
         digest::{build_id, build_of, request_fingerprint, request_hash},
         info::MachineInfo,
+        key_backend::{CHUNK_PREFIX, ChunkReader, ChunkStore, KEY_PREFIX, KeyBackend, VisitChunk},
         message_pack::command_text,
         named_outbox::outbox_name,
         records::{KeyRecords, POSITION, position_in},

@@ -28,7 +28,7 @@ use crate::{
     error::SessionError,
     state_machine::{
         Backend, Batch, BatchStateMachine, Digest, Encoding, FeedView, KeyRecords, MachineInfo, Position,
-        Queries, Records, StateMachine, StateMachineError, position_in,
+        Queries, Records, StateMachine, StateMachineError, needs_restore, position_in,
     },
     types::ClusterTime,
 };
@@ -113,6 +113,11 @@ impl<S: BatchStateMachine> Sessions<S> {
         self.shards = shards;
     }
 
+    /// Removes some expired idempotency keys between two entries, and returns the number of the others.
+    pub(crate) fn expire_keys(&mut self, now: ClusterTime) -> u64 {
+        self.table.keys.expire_between_entries(now)
+    }
+
     fn budget(&self) -> u64 {
         (ALL_ANSWER_BYTES_MAX / self.shards.max(1)).max(SHARE_BYTES_MIN)
     }
@@ -156,6 +161,9 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, Sessions<S>>) -> Result<(), StateMachineError> {
         let budget: u64 = self.budget();
+        if let Some(backend) = self.machine.backend().and_then(Backend::keys) {
+            self.table.keys.use_store(backend.chunks());
+        }
         let mut commands = NewCommands::new(batch, &mut self.table, budget);
         self.machine.apply_batch(&mut Batch::new(&mut commands))?;
         self.table.end_batch();
@@ -183,6 +191,9 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
     }
 
     fn load_records(&mut self) -> Result<Option<Records>, StateMachineError> {
+        if let Some(backend) = self.machine.backend().and_then(Backend::keys) {
+            return self.table.load_from(backend).map(Some);
+        }
         let Some(records) = self.machine.load_records()? else { return Ok(None) };
         self.table = OpaqueTable::from_records(&records, S::INFO.key_records)?;
         Ok(Some(records))
@@ -225,10 +236,18 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
 
     /// Writes the sessions with their outputs, followed by the wrapped state machine.
     fn snapshot(&mut self) -> Result<Option<SnapshotView>, StateMachineError> {
+        if self.table.keys.chunks.is_on_disk
+            && let Some(backend) = self.machine.backend().and_then(Backend::keys)
+        {
+            return self.table.snapshot_in(backend).map(Some);
+        }
         Ok(self.machine.snapshot()?.map(|machine| with_table(&self.table, machine)))
     }
 
     fn restore(&mut self, records: &Records, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
+        if let Some(backend) = self.machine.backend().and_then(Backend::keys) {
+            return self.table.restore_in(backend, records, reader);
+        }
         let (table, records) = read_table(records, S::INFO.key_records, reader)?;
         self.machine.restore(&records, reader)?;
         self.table = table;
@@ -240,6 +259,10 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
         records: &Records,
         reader: &mut dyn io::Read,
     ) -> Result<(), StateMachineError> {
+        // The keys of a store may not fit into memory.
+        if self.machine.backend().and_then(Backend::keys).is_some() {
+            return Err(needs_restore());
+        }
         let (table, records) = read_table(records, S::INFO.key_records, reader)?;
         self.machine.restore_in_one_pass(&records, reader).map(|()| self.table = table)
     }

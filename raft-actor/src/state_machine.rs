@@ -24,6 +24,7 @@ mod encoding;
 mod feed;
 mod guard;
 pub(crate) mod info;
+pub(crate) mod key_backend;
 mod machine_type;
 pub(crate) mod message_pack;
 pub(crate) mod named_outbox;
@@ -539,7 +540,7 @@ pub trait Queries: BatchStateMachine {
     }
 }
 
-fn needs_restore() -> StateMachineError {
+pub(crate) fn needs_restore() -> StateMachineError {
     "the state machine has its own format of snapshots".into()
 }
 

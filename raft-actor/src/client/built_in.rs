@@ -12,7 +12,9 @@ use crate::{
         outcome::Outcome,
     },
     sessions::Sessions,
-    state_machine::{BatchStateMachine, Corrected, Correction, StateMachineError, encode_checked},
+    state_machine::{
+        BatchStateMachine, Corrected, Correction, KeyRecords, StateMachineError, encode_checked,
+    },
     types::LogIndex,
 };
 
@@ -66,9 +68,13 @@ impl<S: BatchStateMachine> Node<Sessions<S>> {
         request: KeyedRequest,
         command: S::Command,
     ) -> Result<KeyedOutput<S::Output>, WriteError> {
-        let (key, since) = (KeyUse::new(request, &self.0.config, None), S::since(&command));
+        let (mut key, since) = (KeyUse::new(request, &self.0.config, None), S::since(&command));
         let encoded = encode_checked::<S>(&command).map_err(|reason| WriteError::Rejected { reason })?;
         drop(command);
+        let is_store: bool = S::INFO.key_records == KeyRecords::Packed;
+        if is_store && self.0.config.idempotency_keys_max.is_none() && self.is_cluster_upgraded().await {
+            key = key.on_disk();
+        }
         let send = |built_in: BuiltIn<()>| {
             let pending = self.submit_decodable(since, built_in.encode_before(&encoded));
             async { Ok(Outcome::of_reply(pending.result().await?.1)) }

@@ -93,6 +93,7 @@ pub(super) struct NewCommands<'a, 'b, W: BatchStateMachine> {
     batch: &'a mut Batch<'b, W>,
     table: &'a mut SessionTable,
     budget: u64,
+    has_begun: bool,
     /// The command that the state machine is applying.
     current: Option<(Position, Retries)>,
     /// The time of that command, if it may have to erase its own output.
@@ -107,6 +108,7 @@ impl<'a, 'b, W: BatchStateMachine> NewCommands<'a, 'b, W> {
             batch,
             table,
             budget,
+            has_begun: false,
             current: None,
             erasure: None,
             acknowledgement: None,
@@ -144,6 +146,10 @@ where
     W: BatchStateMachine<Command = SessionCommand<S::Command>, Output = SessionOutput<S::Output>>,
 {
     fn next_entry(&mut self) -> Result<Option<BatchEntry<S>>, StateMachineError> {
+        // Until the store asks for an entry, another thread can commit its transaction.
+        if !std::mem::replace(&mut self.has_begun, true) {
+            self.table.keys.enter_transaction();
+        }
         let Some((at, command)) = self.batch.next_entry()? else { return Ok(None) };
         if at.layout == Layout::EndOfFirst {
             self.table.end_first_layout(|output| S::convert_first_layout_output(output).unwrap_or_default());

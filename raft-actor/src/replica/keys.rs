@@ -1,5 +1,8 @@
 //! The idempotency keys as the log contains them, and the limits that a node gives them.
 
+mod chunks;
+pub(super) mod disk;
+mod index;
 pub(super) mod receipts;
 pub(super) mod stored;
 pub(super) mod table;
@@ -13,6 +16,9 @@ use crate::{config::Config, types::ShardId};
 
 /// The default limit for all keys, which the shards divide.
 const KEYS_MAX: u64 = 4_000_000;
+
+/// The same if every member keeps its keys on disk.
+const KEYS_ON_DISK_MAX: u64 = 32_000_000;
 
 /// All writes can go to one shard, so each takes half a million keys without its reserve.
 const SHARD_KEYS_MIN: u64 = 572_000;
@@ -62,6 +68,11 @@ impl KeyUse {
         }
     }
 
+    /// Replaces the default limit with that for keys on disk.
+    pub(crate) fn on_disk(self) -> KeyUse {
+        KeyUse { keys_max: KEYS_ON_DISK_MAX, ..self }
+    }
+
     /// Keeps the last eighth for users with few keys.
     pub(crate) fn attempts(self) -> Attempts {
         let reserve: u64 = self.keys_max / 8;
@@ -97,6 +108,16 @@ impl LoggedKey {
     pub(crate) fn key(&self) -> &KeyUse {
         let (LoggedKey::First(key) | LoggedKey::Second(key)) = self;
         key
+    }
+
+    /// Returns whether only a user with few keys can add this one, so that it may use a reserve.
+    pub(crate) fn is_for_few_keys(&self) -> bool {
+        self.key().user_keys_max <= 2 * FEW_KEYS
+    }
+
+    pub(crate) fn refuse_if_new(&mut self) {
+        let (LoggedKey::First(key) | LoggedKey::Second(key)) = self;
+        key.keys_max = 0;
     }
 
     /// In release 0.1.4, the build that applies a write decides whether to store its key.

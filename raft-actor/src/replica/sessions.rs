@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io::{self, BufReader, Read as _},
+    io::{self, Read as _},
 };
 
 use bytes::Bytes;
@@ -12,20 +12,22 @@ use smallvec::SmallVec;
 use super::{
     command::{SessionId, SessionLimits},
     keys::{
-        receipts::Receipt,
-        stored::{CHUNK_PREFIX, read_receipts},
+        stored::{IN_SNAPSHOT, ReceiptReader, close_section, malformed, open_section},
         table::KeyTable,
     },
     outcome::{Earlier, LOG_TARGET, SKIPPED, explain_output},
 };
 use crate::{
     error::SessionError,
-    state_machine::{Encoding, KeyRecords, Position, RecordChange, Records, StateMachineError},
-    stored::{decode_stored, unknown_format},
+    state_machine::{
+        Encoding, KeyRecords, Position, RecordChange, Records, StateMachineError, key_backend::CHUNK_PREFIX,
+    },
+    stored::decode_stored,
     types::{ClusterTime, LogIndex},
 };
 
 mod erasure;
+mod in_store;
 mod output_cache;
 pub(crate) mod saved;
 
@@ -134,50 +136,26 @@ fn record_key((session, sequence): RecordId) -> Vec<u8> {
 }
 
 pub(crate) fn read_encoded<T: DeserializeOwned>(reader: &mut dyn io::Read) -> io::Result<T> {
-    let mut encoded = Vec::new();
-    in_section(reader, |section| section.read_to_end(&mut encoded))?;
+    let (mut section, mut encoded) = (open_section(reader)?, Vec::new());
+    section.read_to_end(&mut encoded)?;
+    close_section(&mut section)?;
     decode_stored(IN_SNAPSHOT, &encoded).map_err(|words| io::Error::new(io::ErrorKind::InvalidData, words))
 }
 
-const IN_SNAPSHOT: &str = "the session table in the snapshot";
-
-/// Reads the length of an encoded table, and passes the table to `read`.
-fn in_section<T>(
-    reader: &mut dyn io::Read,
-    read: impl FnOnce(&mut dyn io::Read) -> io::Result<T>,
-) -> io::Result<T> {
-    let mut length = [0; 8];
-    reader.read_exact(&mut length)?;
-    let mut section = io::Read::take(reader, u64::from_le_bytes(length));
-    let result = read(&mut section)?;
-    io::copy(&mut section, &mut io::sink())?;
-    if section.limit() > 0 {
-        return Err(io::Error::new(
-            io::ErrorKind::UnexpectedEof,
-            "the session table in the snapshot is incomplete",
-        ));
-    }
-    Ok(result)
-}
-
-/// Returns the sessions of a snapshot, and passes each key to `visit`. The keys are never in memory at once.
-fn read_sessions(
-    reader: &mut dyn io::Read,
-    visit: &mut dyn FnMut(&[u8]) -> Option<()>,
-) -> io::Result<SessionTable> {
-    let sessions = in_section(reader, |section| {
-        let mut start = Vec::new();
-        // Only their decoding shows where the sessions end.
-        while section.take(start.len().max(1 << 16) as u64).read_to_end(&mut start)? > 0 {
-            if let Ok((sessions, rest)) = postcard::take_from_bytes(&start) {
-                return Ok(read_receipts(&mut BufReader::new(rest.chain(section)), visit)?.map(|()| sessions));
-            }
+/// Returns the sessions of a snapshot, and the reader for the keys that follow.
+fn read_sessions(reader: &mut dyn io::Read) -> io::Result<(SessionTable, ReceiptReader<'_>)> {
+    let (mut section, mut start) = (open_section(reader)?, Vec::new());
+    // Only their decoding shows where the sessions end.
+    while section.by_ref().take(start.len().max(1 << 16) as u64).read_to_end(&mut start)? > 0 {
+        if let Ok((sessions, rest)) = postcard::take_from_bytes(&start) {
+            let receipts = ReceiptReader::new(rest.to_vec(), section)?;
+            return Ok((SessionTable::of_snapshot(sessions)?, receipts));
         }
-        Ok(None)
-    })?;
-    let unknown = || io::Error::new(io::ErrorKind::InvalidData, unknown_format(IN_SNAPSHOT));
-    SessionTable::of_snapshot(sessions.ok_or_else(unknown)?)
+    }
+    Err(malformed(&mut section))
 }
+
+const WRONG: &str = "the sessions in the database are inconsistent";
 
 /// Logs the reason, for which [`SessionError::AnswerGone`] has no field.
 fn log_lost_output(WriteId { session, sequence, .. }: WriteId, reason: &str) {
@@ -210,13 +188,27 @@ impl SessionTable {
     }
 
     /// Writes the table, preceded by its length, so that other data can follow.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table has idempotency keys in a store. Only a snapshot contains those.
     pub fn write_to(&self, writer: &mut dyn io::Write) -> io::Result<()> {
+        if self.keys.chunks.is_on_disk && self.keys.chunks.count > 0 {
+            return Err(io::Error::other(
+                "the store has the idempotency keys on disk; take a backup instead",
+            ));
+        }
+        self.write_start(writer)?;
+        self.keys.chunks.loaded.values().try_for_each(|chunk| writer.write_all(chunk))
+    }
+
+    /// Writes what precedes the chunks of the keys.
+    fn write_start(&self, writer: &mut dyn io::Write) -> io::Result<()> {
         let sessions = self.sessions.iter().map(|(id, session)| (id, session, &session.answers));
         let mut start = postcard::to_vec(&sessions.collect::<Vec<_>>()).map_err(io::Error::other)?;
         start.extend(self.keys.snapshot_start()?);
-        let parts = || [&start[..]].into_iter().chain(self.keys.receipts.chunks.values().map(|it| &it[..]));
-        writer.write_all(&parts().map(|it| it.len() as u64).sum::<u64>().to_le_bytes())?;
-        parts().try_for_each(|part| writer.write_all(part))
+        writer.write_all(&(start.len() as u64 + self.keys.chunks.bytes).to_le_bytes())?;
+        writer.write_all(&start)
     }
 
     /// Reads a table that [`SessionTable::write_to`] has written, and nothing after it.
@@ -225,13 +217,18 @@ impl SessionTable {
     ///
     /// Fails if the data ends too early, or is not a consistent table.
     pub fn read_from(reader: &mut dyn io::Read) -> io::Result<SessionTable> {
-        let mut keys = KeyTable::default();
-        read_sessions(reader, &mut |receipt| keys.load(receipt)).map(|table| SessionTable { keys, ..table })
+        let (mut table, mut receipts) = read_sessions(reader)?;
+        while let Some(receipt) = receipts.next()? {
+            table.keys.load(receipt).ok_or_else(|| receipts.malformed())?;
+        }
+        Ok(table)
     }
 
     /// Does the same without the memory for the keys.
     pub(super) fn check(reader: &mut dyn io::Read) -> io::Result<()> {
-        read_sessions(reader, &mut |receipt| Receipt::of(receipt).map(drop)).map(drop)
+        let (_, mut receipts) = read_sessions(reader)?;
+        while receipts.next()?.is_some() {}
+        Ok(())
     }
 
     /// Returns a copy that has only what [`SessionTable::write_to`] needs.
@@ -269,7 +266,6 @@ impl SessionTable {
         records: &Records,
         format: KeyRecords,
     ) -> Result<SessionTable, StateMachineError> {
-        const WRONG: &str = "the sessions in the database are inconsistent";
         let mut sessions: Vec<(SessionId, Session, Answers)> = Vec::new();
         for (key, record) in records.range(RECORD_PREFIX.to_vec()..CHUNK_PREFIX.to_vec()) {
             let Some(numbers) = key.strip_prefix(RECORD_PREFIX) else { break };

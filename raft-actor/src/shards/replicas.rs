@@ -27,7 +27,7 @@ use super::{
     moves::{Arrivals, Migrations, unreadable},
     recovery::{MissingShards, missing},
     routing::Router,
-    state::{DataGroup, MapCommand, MapMachine, Replica, ShardMap},
+    state::{DataGroup, KeyBudget, MapCommand, MapMachine, Replica, ShardMap},
 };
 use crate::{
     error::{StartError, WriteError, shortage::is_shortage},
@@ -261,8 +261,9 @@ impl Replicas {
             Some(LogIndex(0 | 1)) => builder.join_if_empty(),
             Some(_) => builder.join(),
         };
-        let application = router.application;
-        let replica = Replica { node: application.start(builder, impairment.clone()).await?, application };
+        let (application, keys) = (router.application, Arc::<KeyBudget>::default());
+        let node = application.start(builder, impairment.clone(), keys.clone()).await?;
+        let replica = Replica { node, application, keys };
         replica.watch_impairment(impairment.clone());
         // In this order, the evidence never has a running replica without its unchecked shards.
         self.missing.mark_unchecked(&router.map.get(), id);

@@ -3,6 +3,7 @@
 mod application;
 pub(super) mod balance;
 mod data_group;
+mod key_budget;
 mod map;
 mod replica;
 mod shard;
@@ -16,3 +17,4 @@ pub(super) use self::{
     shard::{Shard, index_in},
 };
 pub(crate) use self::{data_group::group_machine, map::SHARDS_MAX};
+pub(super) use key_budget::KeyBudget;

@@ -5,7 +5,7 @@
 
 use std::{any::Any, sync::Arc, time::Duration};
 
-use super::{StateMachineError, TableInfo};
+use super::{StateMachineError, TableInfo, key_backend::KeyBackend};
 use crate::{
     error::{ReadError, SnapshotError},
     types::ClusterTime,
@@ -21,6 +21,11 @@ pub trait Backend {
     /// refused.
     fn view(&self, wait_max: Option<Duration>) -> Option<Arc<dyn ReadView>> {
         let _ = wait_max;
+        None
+    }
+
+    /// `None` means that all idempotency keys stay in memory.
+    fn keys(&mut self) -> Option<&mut dyn KeyBackend> {
         None
     }
 

@@ -26,7 +26,8 @@ pub(super) fn of(evidence: &Evidence) -> Vec<Alarm> {
     });
     let of_keys = evidence.groups.values().any(|it| it.lacks_room_for_keys).then(|| {
         let message = "Writes with a new idempotency key were refused within the last minute. Raise \
-                       `idempotency_keys_max`, or lower `idempotency_key_lifetime`.";
+                       `idempotency_keys_max`, with shards also `idempotency_node_keys_max`, or lower \
+                       `idempotency_key_lifetime`.";
         ProblemKind::IdempotencyKeysFull.alarm(message)
     });
     of_tasks.chain(of_outboxes).chain(of_keys).collect()

@@ -3,6 +3,7 @@
 mod client;
 mod key_table;
 mod keys;
+mod keys_on_disk;
 mod named;
 mod output_sizes;
 mod table;

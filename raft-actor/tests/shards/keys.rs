@@ -136,3 +136,46 @@ fn the_claims_of_a_busy_user_leave_the_reserve_of_a_hot_shard_free() {
         assert!(is_applied(2, 0, "a".to_owned()).await);
     });
 }
+
+#[test]
+fn the_keys_of_all_shards_share_the_budget_of_their_node() {
+    simulate(1, async |simulator| {
+        let (cluster, mut nodes) = (Cluster::new(&simulator), Vec::<BankNode>::new());
+        cluster.configure(|config| {
+            configure(config);
+            config.idempotency_node_keys_max = Some(160);
+        });
+        for id in NODES {
+            nodes.push(cluster.restart_as(id).await.1);
+        }
+        cluster.sleep(3000).await;
+        let is_applied = async |user: u8, number: u64, account: u64| {
+            let command =
+                Command::Credit { account: account.to_string(), amount: 1, shard: None, number: number + 1 };
+            match nodes[number as usize % nodes.len()]
+                .write_keyed(request(user, number), command)
+                .await
+                .unwrap()
+            {
+                Ok(output) => output.map(|()| true).unwrap(),
+                Err(KeyRefusal { error: SessionError::TooManyKeys, .. }) => false,
+                Err(other) => panic!("{other:?}"),
+            }
+        };
+        let mut applied: Vec<u64> = Vec::new();
+        for number in 0..300 {
+            applied.extend(is_applied(1, number, number).await.then_some(number));
+        }
+        assert!((40..=160).contains(&applied.len()), "{}", applied.len());
+        for number in &applied {
+            assert!(is_applied(1, *number, *number).await, "a retry needs no room");
+        }
+        let total = async || nodes[0].query_all(()).await.unwrap().into_iter().sum::<i64>();
+        assert_eq!(total().await, applied.len() as i64);
+
+        cluster.sleep(61_000).await;
+        for number in 1000..1025 {
+            assert!(is_applied(1, number, 0).await, "the expired keys of idle shards leave the budget");
+        }
+    });
+}

@@ -297,10 +297,14 @@ table! {
     optional("idempotency_keys_max", "4000000") => idempotency_keys_max: values.parse(name, parse_integer),
         "Maximum number of idempotency keys. A write with a further key gets status 429. The last eighth\n\
          is kept for users with few keys. With shards, the limit applies to each shard. By default, it is\n\
-         4000000, which shards divide down to 572000 each.";
+         32000000 with the store, and otherwise 4000000, which shards divide down to 572000 each.";
     optional("idempotency_user_keys_max", "10000")
         => idempotency_user_keys_max: values.parse(name, parse_integer),
         "The same limit for the keys of one user of `write_once` or of a login. By default, there is none.";
+    optional("idempotency_node_keys_max", "8000000")
+        => idempotency_node_keys_max: values.parse(name, parse_integer),
+        "With shards, the same limit for the keys of all shards on a node. Its data groups get equal\n\
+         shares. Most writes store two keys. By default, it is 8000000.";
     optional("public_certs", "/etc/letsencrypt/live/api.example.com") => public_certs: values.path(name),
         "Directory with a certificate of a public CA, for browsers: fullchain.pem and privkey.pem, or files\n\
          named as in `certs`. The node presents it to callers that ask for one of its names, unless the\n\

@@ -26,6 +26,9 @@ use crate::{
 /// The limit for every recovery. It is long enough for a busy machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
+/// These fill more than the last chunk of keys, so that the store reads the retries' outputs from its disk.
+const KEYS_PER_FAULT: usize = 150;
+
 pub(crate) const VOTER_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// With the defaults, a run would see no snapshot, digest, turn or second backup.
@@ -133,11 +136,14 @@ impl Torture {
                 node = node % NODES + 1;
             }
             println!("{:>5} s: {fault:?}, node {node}", began.elapsed().as_secs());
-            let writes = [
+            let mut writes = vec![
                 self.write_to_repeat("write", true)?,
                 self.write_to_repeat("write", false)?,
                 self.write_to_repeat(PLAIN_WRITE, true)?,
             ];
+            for _ in 0..if self.cluster.form == Form::Stored { KEYS_PER_FAULT } else { 0 } {
+                writes.push(self.write_to_repeat("write", true)?);
+            }
             self.cause(fault, node)?;
             self.await_health(NODES)?;
             writes.into_iter().try_for_each(|write| self.repeat(write))?;

@@ -1,5 +1,6 @@
 //! The redb database, and its commits.
 
+pub(super) mod chunks;
 pub(super) mod lease;
 
 use std::{
@@ -33,11 +34,15 @@ use crate::store_format::{
 /// A commit reads every changed page again, so a transaction must not grow far beyond the cache.
 const EVICTED_PAGES_MAX: u64 = 1024;
 
+/// Numbers the transactions of all databases, because a table of keys outlives the rewrite of its file.
+static TRANSACTIONS: AtomicU64 = AtomicU64::new(0);
+
 /// redb copies and hashes each page that a transaction changes. So batches share a transaction, until a
 /// digest, a flush or a full cache needs its commit.
 struct Pending {
     write: WriteTransaction,
     evictions_at_start: u64,
+    number: u64,
 }
 
 pub(super) struct Database {
@@ -50,6 +55,7 @@ pub(super) struct Database {
     /// The sum of [`Change::copied_bytes`] since the start.
     copied_bytes: AtomicU64,
     pub(super) leases: Leases,
+    chunks: chunks::Shared,
 }
 
 /// The used and the copied bytes of a database at one time.
@@ -76,7 +82,8 @@ impl Open {
         }
         let mut write = self.redb.begin_write()?;
         write.set_durability(Durability::None)?;
-        Ok(Pending { write, evictions_at_start: self.redb.cache_stats().evictions() })
+        let number: u64 = TRANSACTIONS.fetch_add(1, Ordering::Relaxed);
+        Ok(Pending { write, evictions_at_start: self.redb.cache_stats().evictions(), number })
     }
 
     fn commit(&mut self) -> Result<(), redb::Error> {
@@ -100,6 +107,7 @@ impl Database {
             capacities: Mutex::default(),
             copied_bytes: 0.into(),
             leases: Leases::default(),
+            chunks: chunks::Shared::default(),
         }
     }
 
@@ -113,6 +121,7 @@ impl Database {
             capacities: Mutex::default(),
             copied_bytes: 0.into(),
             leases: Leases::default(),
+            chunks: chunks::Shared::default(),
         }
     }
 
@@ -137,8 +146,11 @@ impl Database {
         self.file().map_or(0, |file| file.facts.build.load(Ordering::Relaxed))
     }
 
+    /// Returns the size of the rows and the idempotency keys.
     pub(super) fn size(&self) -> Size {
-        self.file().map(|file| file.facts.size()).unwrap_or_default()
+        let mut size: Size = self.file().map(|file| file.facts.size()).unwrap_or_default();
+        size += self.chunks.lock().size;
+        size
     }
 
     pub(super) fn usage(&self) -> Usage {
@@ -183,7 +195,8 @@ impl Database {
         change: Change,
         capacities: &Arc<Capacities>,
     ) -> Result<(), StoreError> {
-        self.file()?.facts.set_size(change.applied_to(self.size()));
+        let facts = &self.file()?.facts;
+        facts.set_size(change.applied_to(facts.size()));
         self.copied_bytes.fetch_add(change.copied_bytes, Ordering::Relaxed);
         if !Arc::ptr_eq(capacities, &self.capacities()) {
             let encoded = capacities.encode()?;
@@ -204,18 +217,24 @@ impl Database {
             Ok(Commit { rows: self.access(&mut slot, |open| open.read(ROWS))?, usage: self.usage() })
         })?;
         let pending = self.access(&mut slot, Open::transaction)?;
-        let records = match catch_unwind(AssertUnwindSafe(|| batch(&pending.write))) {
+        let write: Arc<WriteTransaction> = Arc::new(pending.write);
+        self.chunks.lock().lent = Some((pending.number, write.clone()));
+        let outcome = catch_unwind(AssertUnwindSafe(|| batch(&write)));
+        self.chunks.lock().lent = None;
+        let pending = Pending { write: Arc::into_inner(write).expect("the batch has ended"), ..pending };
+        let records = match outcome {
             Ok(Ok(records)) => records,
             failed => {
                 // During a panic, redb would leak the pages of the transaction instead of aborting it. The
                 // next access reports an error of the abort.
                 let _ = self.health.guard(|| Ok(pending.write.abort()?));
+                self.chunks.lock().aborted = Some(pending.number);
                 drop(slot);
                 return failed.unwrap_or_else(|panic| resume_unwind(panic)).map(drop);
             }
         };
         Ok(self.access(&mut slot, |open| {
-            store_records(&pending.write, records)?;
+            self.store(&pending.write, records)?;
             let evictions = open.redb.cache_stats().evictions() - pending.evictions_at_start;
             (open.pending, open.has_changes) = (Some(pending), true);
             if evictions > EVICTED_PAGES_MAX { open.commit() } else { Ok(()) }

@@ -11,7 +11,10 @@ use std::{
 };
 
 use raft_actor::{
-    StateMachineError, internal::DatabaseFailure, state_machine::Records, storage::StorageError,
+    StateMachineError,
+    internal::{CHUNK_PREFIX, DatabaseFailure},
+    state_machine::Records,
+    storage::StorageError,
 };
 
 use super::{
@@ -154,7 +157,8 @@ impl Directory {
     }
 
     /// Writes a new database with these ascending rows of at least `bytes`, and renames it over the current
-    /// one. After an error, such as a full disk, the current one is unchanged.
+    /// one. After an error, such as a full disk, the current one is unchanged. Chunks of idempotency keys
+    /// can precede the rows, and join the records.
     pub(super) fn replace(
         &self,
         records: &Records,
@@ -219,8 +223,10 @@ impl Directory {
             // redb tracks the pages of a transaction in memory, so a large snapshot needs several.
             while let Some((key, value)) = next.take_if(|_| bytes <= self.cache_bytes as u64 / 4) {
                 bytes += (key.len() + value.len()) as u64;
-                size += Size::of_row(&key, value.len());
+                let is_chunk: bool = key.starts_with(CHUNK_PREFIX);
+                size += if is_chunk { Size::default() } else { Size::of_row(&key, value.len()) };
                 health.guard(|| match key == CAPACITIES_KEY {
+                    _ if is_chunk => store_records(&write, [(key, Some(value))]),
                     true => store_capacities(&write, value),
                     false => Ok(end.insert_before(&*key, &*with_checksum(&key, value))?),
                 })?;

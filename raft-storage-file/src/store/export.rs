@@ -13,7 +13,7 @@ use crc_fast::{CrcAlgorithm, checksum};
 
 use super::{
     capacities::CAPACITIES_KEY,
-    database::{Database, Usage},
+    database::{Database, Usage, chunks::Chunks},
     directory::Directory,
     snapshot,
     transaction::View,
@@ -35,10 +35,12 @@ pub(super) struct Export {
     rest: Mutex<Rest>,
 }
 
-/// What the destination has not received yet: first the spool, and then the rows from `next_key` on.
+/// What the destination has not received yet: the spool, the keys, and the rows from `next_key` on.
 struct Rest {
     spool: Option<Spool>,
+    keys: Option<Chunks>,
     rows: Option<View<'static>>,
+    has_mark: bool,
     next_key: Vec<u8>,
     read_bytes: u64,
     error: Option<io::Error>,
@@ -55,7 +57,9 @@ impl Export {
     pub(super) fn new(database: &Arc<Database>, rows: View<'static>) -> Arc<Export> {
         let rest = Mutex::new(Rest {
             spool: None,
+            keys: None,
             rows: Some(rows),
+            has_mark: false,
             next_key: Vec::new(),
             read_bytes: 0,
             error: None,
@@ -63,8 +67,12 @@ impl Export {
         Arc::new(Export { database: database.clone(), start: database.usage(), rest })
     }
 
+    /// Puts the chunks of the idempotency keys before the rows.
+    pub(super) fn begin_with(&self, keys: Chunks) {
+        self.rest().keys = Some(keys);
+    }
+
     pub(super) fn write_to(&self, writer: &mut dyn Write) -> io::Result<()> {
-        writer.write_all(&snapshot::MARK)?;
         loop {
             // The writer can block for any time, so it must not have the lock.
             let Some(chunk) = self.rest().next_chunk()? else { return Ok(()) };
@@ -98,7 +106,8 @@ impl Export {
                 "the database has grown by {growth} bytes while the destination was reading, and the rest of \
                  the rows can't move to a temporary file ({error}); free space, or use a faster destination"
             );
-            (rest.spool, rest.rows, rest.error) = (None, None, Some(io::Error::other(message)));
+            (rest.spool, rest.keys, rest.rows, rest.error) =
+                (None, None, None, Some(io::Error::other(message)));
         }
         rest.rows.is_some()
     }
@@ -120,6 +129,19 @@ impl Rest {
     fn read_rows(&mut self) -> io::Result<Option<Vec<u8>>> {
         let Some(rows) = &self.rows else { return Ok(None) };
         let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+        while let Some(keys) = &mut self.keys {
+            match keys.next().map_err(io::Error::other)? {
+                Some((_, bytes)) => chunk.extend_from_slice(&bytes),
+                None => self.keys = None,
+            }
+            if chunk.len() >= CHUNK_BYTES {
+                self.read_bytes += chunk.len() as u64;
+                return Ok(Some(chunk));
+            }
+        }
+        if !std::mem::replace(&mut self.has_mark, true) {
+            chunk.extend_from_slice(&snapshot::MARK);
+        }
         for row in rows.raw_scan(&self.next_key, None).map_err(io::Error::other)? {
             let (key, value) = row.map_err(io::Error::other)?;
             if chunk.len() >= CHUNK_BYTES {

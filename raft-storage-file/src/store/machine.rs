@@ -11,8 +11,8 @@ use raft_actor::{
     StateMachineError,
     entry::SnapshotMeta,
     internal::{
-        AnswerInView, Backend, Corrected, KeyRecords, MachineInfo, ReadView, SharedMonitor, build_of,
-        is_first_application, outside_command, position_in,
+        AnswerInView, Backend, ChunkReader, ChunkStore, Corrected, KeyBackend, KeyRecords, MachineInfo,
+        ReadView, SharedMonitor, VisitChunk, build_of, is_first_application, outside_command, position_in,
     },
     state_machine::{RecordChange, Records},
 };
@@ -21,7 +21,7 @@ use super::{
     Store, StoreQueries,
     capacities::{CAPACITIES_KEY, Capacities},
     correction,
-    database::Database,
+    database::{Database, chunks::Chunks},
     directory::{Directory, Lock, is_no_space_error},
     error::StoreError,
     export::Export,
@@ -45,12 +45,16 @@ const LOG_TARGET: &str = "raft_service::store::machine";
 /// redb tracks unflushed commits in memory, and log compaction can be rare.
 const UNFLUSHED_BATCHES_MAX: u32 = 100_000;
 
+/// Limits what a node applies again after a crash.
+const UNFLUSHED_ENTRIES_MAX: u64 = 250_000;
+
 /// The state machine around a [`Store`]. A remote client names it in `raft_actor_client::connect`.
 pub struct StoreMachine<S> {
     latest: Latest,
     directory: Directory,
     monitor: Arc<Monitor>,
     unflushed_batches: u32,
+    unflushed_entries: u64,
     /// The free space that the next new database waits for, because the last one did not fit.
     needed_bytes: u64,
     /// See [`Place::sees_all_entries`].
@@ -142,6 +146,7 @@ impl<S: Store> StoreMachine<S> {
             directory,
             monitor,
             unflushed_batches,
+            unflushed_entries: 0,
             needed_bytes,
             sees_all_entries: place.sees_all_entries,
             store,
@@ -199,11 +204,45 @@ impl<S: Store> StoreMachine<S> {
         View::current(&self.latest.database, Schema(S::TABLES))
     }
 
-    pub(super) fn export(&self) -> Result<SnapshotView, StoreError> {
+    pub(super) fn export(&self, keys: Option<Chunks>) -> Result<SnapshotView, StoreError> {
         let database = &self.latest.database;
         let export = Export::new(database, View::frozen(database, Schema(S::TABLES))?);
+        keys.into_iter().for_each(|keys| export.begin_with(keys));
         self.monitor.watch(&export);
         Ok(Box::new(move |writer| export.write_to(writer)))
+    }
+
+    fn take_snapshot(&mut self, keys: Option<Chunks>) -> Result<SnapshotView, StateMachineError> {
+        // The node has just flushed, but redb then frees pages in an unflushed commit of its own.
+        let view = self.export(keys)?;
+        self.latest.database.begin_flush()?;
+        (self.unflushed_batches, self.unflushed_entries) = (0, 0);
+        Ok(view)
+    }
+
+    /// Restores the rows of `reader`. Without one, they follow the chunks of `keys`.
+    fn install<'a>(
+        &mut self,
+        records: &Records,
+        mut keys: Option<&'a mut dyn ChunkReader>,
+        mut reader: Option<snapshot::Reader<'a>>,
+    ) -> Result<(), StateMachineError> {
+        let position = position_in(records)?;
+        let (capacities, checks) = (self.latest.database.capacities().inherited(), self.sees_all_entries);
+        self.replace(records, (position.size_bytes, true), &capacities, &mut || {
+            if let Some(chunk) = keys.as_mut().map(|keys| keys.next_chunk()).transpose()?.flatten() {
+                return Ok(Some(chunk));
+            }
+            if let Some(rest) = keys.take() {
+                reader = Some(snapshot::Reader::new(rest, Schema(S::TABLES))?);
+            }
+            let reader = reader.as_mut().ok_or("the snapshot has no rows")?;
+            match reader.next_row()? {
+                None if checks => reader.check_catalog(S::VERSION, &position).map(|()| None),
+                row => Ok(row),
+            }
+        })
+        .inspect_err(|error| self.directory.make_room(&self.latest.database, error))
     }
 
     /// Without `flushes`, the caller may be in the middle of a batch.
@@ -288,8 +327,8 @@ impl<S: Store> StoreMachine<S> {
         self.monitor.limit_growth(true);
         database.leases.limit_growth(|| self.directory.free_bytes(), self.directory.cache_bytes);
         self.unflushed_batches += 1;
-        if self.unflushed_batches > UNFLUSHED_BATCHES_MAX {
-            self.unflushed_batches = 0;
+        if self.unflushed_batches > UNFLUSHED_BATCHES_MAX || self.unflushed_entries > UNFLUSHED_ENTRIES_MAX {
+            (self.unflushed_batches, self.unflushed_entries) = (0, 0);
             database.begin_flush()?;
         }
         Ok(())
@@ -329,11 +368,12 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
     };
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, Self>) -> Result<(), StateMachineError> {
-        let (mut deadline, mut has_new_version) = (self.latest.deadline, false);
+        let (mut deadline, mut has_new_version, mut entries) = (self.latest.deadline, false, 0);
         let (mut time, mut own_deadline): (ClusterTime, Option<ClusterTime>) = Default::default();
         self.write(|tables| {
             let mut may_end_with_members = false;
             while let Some((at, command)) = batch.next_entry()? {
+                entries += 1;
                 may_end_with_members = command.is_none();
                 tables.compares_rows = is_first_application();
                 let is_new_version: bool = tables.enter_version(at.version);
@@ -377,6 +417,7 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
             }
             Ok(records)
         })?;
+        self.unflushed_entries += entries;
         self.latest.own_deadline = own_deadline.or(self.latest.own_deadline);
         // After a crash, another build might otherwise store its capacities for this version.
         if has_new_version {
@@ -402,7 +443,7 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
     }
 
     fn sync(&mut self) -> Result<(), StateMachineError> {
-        self.unflushed_batches = 0;
+        (self.unflushed_batches, self.unflushed_entries) = (0, 0);
         self.latest.database.sync().map_err(|error| self.directory.storage_error("flush", error.into()))
     }
 
@@ -427,22 +468,11 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
     }
 
     fn snapshot(&mut self) -> Result<Option<SnapshotView>, StateMachineError> {
-        // The node has just flushed, but redb then frees pages in an unflushed commit of its own.
-        let view = self.export()?;
-        self.latest.database.begin_flush()?;
-        self.unflushed_batches = 0;
-        Ok(Some(view))
+        self.take_snapshot(None).map(Some)
     }
 
     fn restore(&mut self, records: &Records, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
-        let (mut reader, position) =
-            (snapshot::Reader::new(reader, Schema(S::TABLES))?, position_in(records)?);
-        let (capacities, checks) = (self.latest.database.capacities().inherited(), self.sees_all_entries);
-        self.replace(records, (position.size_bytes, true), &capacities, &mut || match reader.next_row()? {
-            None if checks => reader.check_catalog(S::VERSION, &position).map(|()| None),
-            row => Ok(row),
-        })
-        .inspect_err(|error| self.directory.make_room(&self.latest.database, error))
+        self.install(records, None, Some(snapshot::Reader::new(reader, Schema(S::TABLES))?))
     }
 
     fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
@@ -486,6 +516,10 @@ impl<S: Store> Backend for StoreMachine<S> {
         Some(lend(&self.latest.database, Schema(S::TABLES), wait_max))
     }
 
+    fn keys(&mut self) -> Option<&mut dyn KeyBackend> {
+        Some(self)
+    }
+
     fn roll_back(&mut self) -> Result<(), StateMachineError> {
         // The failed batch has aborted the pending transaction.
         self.latest = Latest::load::<S>(&self.latest.database)?;
@@ -502,11 +536,53 @@ impl<S: Store> Backend for StoreMachine<S> {
         let old = self.latest.database.clone();
         let view = View::frozen(&old, Schema(S::TABLES))?;
         let (mut rows, is_checked) = (view.raw_scan(&[], None)?, old.checked_build() == self.directory.build);
-        let mut next_row =
-            || Ok(rows.find(|row| !row.as_ref().is_ok_and(|it| it.0 == CAPACITIES_KEY)).transpose()?);
-        self.replace(&old.records()?, (old.size().in_pages, is_checked), &old.capacities(), &mut next_row)?;
+        let (records, mut chunks) = (old.records_without_chunks()?, Some(old.frozen_chunks()?));
+        let mut next_row = || {
+            if let Some(chunk) = chunks.as_mut().map(Chunks::next).transpose()?.flatten() {
+                return Ok(Some(chunk));
+            }
+            chunks = None;
+            Ok(rows.find(|row| !row.as_ref().is_ok_and(|it| it.0 == CAPACITIES_KEY)).transpose()?)
+        };
+        self.replace(&records, (old.size().in_pages, is_checked), &old.capacities(), &mut next_row)?;
+        self.latest.database.copy_chunk_size(&old);
         tracing::warn!(target: LOG_TARGET, "this node has replaced the file of its database with a new one");
         Ok(())
+    }
+}
+
+impl<S: Store> KeyBackend for StoreMachine<S> {
+    fn chunks(&self) -> Arc<dyn ChunkStore> {
+        self.latest.database.clone()
+    }
+
+    fn load_without_chunks(&mut self, visit: Option<VisitChunk<'_>>) -> Result<Records, StateMachineError> {
+        let load = || -> Result<Records, StateMachineError> {
+            if let Some(visit) = visit {
+                let mut chunks: Chunks = self.latest.database.frozen_chunks()?;
+                while let Some((name, chunk)) = chunks.next()? {
+                    visit(&name, &chunk)?;
+                }
+            }
+            Ok(self.latest.database.records_without_chunks()?)
+        };
+        match load() {
+            // The monitor tells the node why the database is empty.
+            Err(error) if error.downcast_ref().is_some_and(StoreError::is_damage) => Ok(Records::new()),
+            records => records,
+        }
+    }
+
+    fn snapshot_with_chunks(&mut self) -> Result<SnapshotView, StateMachineError> {
+        self.take_snapshot(Some(self.latest.database.frozen_chunks()?))
+    }
+
+    fn restore_with_chunks(
+        &mut self,
+        records: &Records,
+        snapshot: &mut dyn ChunkReader,
+    ) -> Result<(), StateMachineError> {
+        self.install(records, Some(snapshot), None)
     }
 }
 

@@ -117,7 +117,10 @@ impl Place {
         let open = |trusts: bool| -> Result<Result<T, NeedsLeader>, StoreError> {
             let database = Arc::new(directory.open(trusts)?);
             // Reading all records finds their damage while the node can still repair it.
-            let mismatch = self.mismatch(&database.records()?);
+            let mut chunks = database.frozen_chunks()?;
+            while chunks.next()?.is_some() {}
+            drop(chunks);
+            let mismatch = self.mismatch(&database.records_without_chunks()?);
             mismatch.map_or_else(|| load(database).map(Ok), |mismatch| Ok(Err(mismatch)))
         };
         // Only redb can tell whether a wrong checksum matters: a crash may have torn the page, or it is

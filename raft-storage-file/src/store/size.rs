@@ -2,7 +2,7 @@
 
 use std::ops::AddAssign;
 
-const PAGE_BYTES: u64 = 4096;
+pub(super) const PAGE_BYTES: u64 = 4096;
 
 /// What redb adds to a row in a page: the ends of the key and the value, and our checksum.
 const ROW_OVERHEAD: u64 = 12;

@@ -156,7 +156,7 @@ impl<S: Store> StateMachine for Standalone<S> {
     }
 
     fn snapshot(&self) -> Option<SnapshotView> {
-        Some(self.machine.export().unwrap_or_else(StoreError::raise))
+        Some(self.machine.export(None).unwrap_or_else(StoreError::raise))
     }
 
     fn restore(&mut self, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {

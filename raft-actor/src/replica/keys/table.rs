@@ -4,208 +4,220 @@
 //! an output, which can differ between builds.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    collections::{BTreeMap, btree_map::Entry},
+    ops::Bound,
     time::Duration,
 };
 
 use super::{
     KeyId, KeyUse, LoggedKey, User,
-    receipts::{Head, Receipt, Receipts, head, unpack},
+    chunks::Chunks,
+    index::{Index, index_entry},
+    receipts::{Found, Head, Receipt, expiry, head, unpack},
 };
 use crate::{error::SessionError, state_machine::note_key_usage, types::ClusterTime};
 
-/// Outputs up to this size stay as long as their key. Larger ones share a budget.
-const SMALL_BYTES: usize = 128;
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 
-/// How many expired keys an entry removes, so that none pauses for a whole table.
+/// The budget for large outputs on disk.
+const LARGE_BYTES_ON_DISK: u64 = 1 << 30;
+
+/// About how many expired keys an entry removes, so that none pauses for a whole table.
 const REMOVALS_PER_ENTRY: usize = 64;
 
 /// The search for the time at which a limit has room can read the whole table, so it runs at most this often.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How many chunks that search reads from disk.
+const SEARCH_CHUNKS_MAX: usize = 512;
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeyTable {
-    pub(crate) receipts: Receipts,
-    /// Finds the expiry of a key, with eight bytes for each. See [`index_entry`].
-    index: BTreeMap<u32, BTreeSet<u64>>,
-    per_user: BTreeMap<User, u64>,
-    /// The receipts whose outputs are not small, and the size of these outputs.
-    large: BTreeSet<Head>,
-    large_bytes: u64,
+    pub(crate) chunks: Chunks,
+    pub(super) index: Index,
+    pub(super) per_user: BTreeMap<User, u64>,
     /// When each full limit has room again, and until when that holds. Only responses depend on this.
-    room_at: BTreeMap<(Option<User>, u64), (ClusterTime, ClusterTime)>,
-    pub(crate) changed: Changed,
+    pub(super) room_at: BTreeMap<(Option<User>, u64), (ClusterTime, ClusterTime)>,
+    pub(super) changed: Changed,
+    /// The store's transaction of the last batch.
+    pub(super) transaction: Option<u64>,
+    pub(super) undo: Option<Undo>,
 }
 
-/// What a database must change after the current batch. The lists can contain duplicates.
+/// What a database must change after the current batch, besides the chunks.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Changed {
-    pub(crate) keys: Vec<KeyId>,
-    pub(crate) chunks: Vec<Head>,
+pub(super) struct Changed {
+    /// Can contain duplicates.
+    pub(super) keys: Vec<KeyId>,
     /// The database's records in the other format.
-    pub(crate) obsolete: Vec<Vec<u8>>,
+    pub(super) obsolete: Vec<Vec<u8>>,
 }
 
+/// Undoes the open transaction in memory, so that a failed command does not make the node read all chunks.
+/// The index keeps the new entries, which do no harm.
+#[derive(Clone, Debug)]
+pub(super) struct Undo {
+    /// The first expiry before the transaction. The index must keep the entries from there on.
+    pub(super) horizon: Option<ClusterTime>,
+    pub(super) added_per_user: BTreeMap<User, i64>,
+    pub(super) unindexed: Vec<Head>,
+}
+
+/// Keys on disk can't be read between batches, so only their number counts.
 impl PartialEq for KeyTable {
     fn eq(&self, other: &KeyTable) -> bool {
-        self.receipts.iter().eq(other.receipts.iter())
+        let (own, other) = (&self.chunks, &other.chunks);
+        own.count == other.count && (own.is_on_disk || other.is_on_disk || own.iter().eq(other.iter()))
     }
 }
 
 impl Eq for KeyTable {}
 
-/// Returns the upper half of the expiry, and then the first four bytes of the key with the lower half.
-fn index_entry(head: Head) -> (u32, u64) {
-    let [upper, lower, key] = [0, 1, 2].map(|it| u32::from_be_bytes(head.as_chunks().0[it]));
-    (upper, u64::from(key) << 32 | u64::from(lower))
-}
-
 impl KeyTable {
     /// Returns a copy that can only be written to a snapshot.
     pub(crate) fn without_indexes(&self) -> KeyTable {
-        KeyTable { receipts: self.receipts.clone(), ..KeyTable::default() }
+        KeyTable { chunks: self.chunks.for_snapshot(), ..KeyTable::default() }
     }
 
-    pub(crate) fn get(&self, id: KeyId) -> Option<Receipt<'_>> {
-        let start = index_entry(head(ClusterTime(0), id)).1;
-        self.index.iter().find_map(|(upper, entries)| {
-            let mut candidates = entries.range(start..).take_while(|it| *it >> 32 == start >> 32);
-            candidates.find_map(|entry| {
-                let expires = ClusterTime(u64::from(*upper) << 32 | (entry - start));
-                self.receipts.seek(head(expires, id)).filter(|it| it.id() == id)
-            })
-        })
+    pub(super) fn get(&self, id: KeyId) -> Option<Found> {
+        self.index.find(id, |expires| self.chunks.get(head(expires, id)))
     }
 
-    /// Returns whether the key is new. Otherwise, the receipt replaces the earlier one.
-    pub(crate) fn insert(&mut self, receipt: Receipt<'_>) -> bool {
-        let earlier = self.get(receipt.id()).map(Receipt::head);
-        earlier.into_iter().for_each(|earlier| self.remove(earlier));
-        self.receipts.set(receipt.head(), Some(receipt), &mut self.changed.chunks);
-        self.changed.keys.push(receipt.id());
-        self.add_to_indexes(receipt);
-        earlier.is_none()
+    /// Adds a key that the table lacks.
+    pub(super) fn insert(&mut self, receipt: Receipt<'_>) {
+        self.chunks.set(receipt.head(), Some(receipt));
+        self.index.insert(receipt.head());
+        self.note(receipt, 1);
     }
 
-    /// Appends a chunk from a database. Returns `None` unless it is well-formed, and has only later keys.
-    pub(crate) fn append_chunk(&mut self, name: Head, chunk: &[u8]) -> Option<()> {
-        let is_sorted = unpack(chunk).is_sorted_by(|a, b| a.0.head() < b.0.head());
-        let is_whole = unpack(chunk).next()?.0.head() == name && unpack(chunk).last()?.1 == chunk.len();
-        (is_sorted && is_whole && self.receipts.seek(name).is_none()).then_some(())?;
-        self.receipts.chunks.insert(name, chunk.into());
-        unpack(chunk).try_for_each(|(receipt, _)| {
-            self.get(receipt.id()).is_none_or(|it| it == receipt).then_some(())?;
-            self.receipts.count += 1;
-            self.add_to_indexes(receipt);
-            Some(())
-        })
-    }
-
-    fn add_to_indexes(&mut self, receipt: Receipt<'_>) {
-        let (upper, entry) = index_entry(receipt.head());
-        self.index.entry(upper).or_default().insert(entry);
-        *self.per_user.entry(receipt.user()).or_default() += 1;
-        if receipt.output().len() > SMALL_BYTES {
-            self.large_bytes += receipt.output().len() as u64;
-            self.large.insert(receipt.head());
+    /// Notes that a receipt has come, gone or changed.
+    fn note(&mut self, receipt: Receipt<'_>, added: i64) {
+        self.count_for(receipt.user(), added);
+        if let Some(undo) = &mut self.undo {
+            *undo.added_per_user.entry(receipt.user()).or_default() += added;
+        }
+        if !self.chunks.is_on_disk {
+            self.changed.keys.push(receipt.id());
         }
     }
 
-    fn remove(&mut self, mut head: Head) {
-        let receipt = self.receipts.seek(head).expect("the caller has found the receipt");
-        if let Entry::Occupied(mut count) = self.per_user.entry(receipt.user()) {
-            *count.get_mut() -= 1;
-            if *count.get() == 0 {
-                count.remove();
-            }
+    pub(super) fn count_for(&mut self, user: User, added: i64) {
+        let mut count = match self.per_user.entry(user) {
+            Entry::Occupied(count) => count,
+            vacant => vacant.insert_entry(0),
+        };
+        *count.get_mut() = count.get().saturating_add_signed(added);
+        if *count.get() == 0 {
+            count.remove();
         }
-        if self.large.remove(&head) {
-            self.large_bytes -= receipt.output().len() as u64;
-        }
-        self.changed.keys.push(receipt.id());
-        self.receipts.set(head, None, &mut self.changed.chunks);
+    }
+
+    fn remove(&mut self, receipt: Receipt<'_>) {
+        let mut head: Head = receipt.head();
+        self.chunks.set(head, None);
+        self.note(receipt, -1);
         // Keys with the same expiry and the same first bytes share an entry.
-        let (upper, entry) = index_entry(head);
         head[12..].fill(0);
-        if self.receipts.seek(head).is_none_or(|it| index_entry(it.head()) != (upper, entry))
-            && let Entry::Occupied(mut entries) = self.index.entry(upper)
-        {
-            entries.get_mut().remove(&entry);
-            if entries.get().is_empty() {
-                entries.remove();
-            }
+        if self.chunks.seek(head).is_none_or(|it| index_entry(it.receipt().head()) != index_entry(head)) {
+            self.undo.iter_mut().for_each(|undo| undo.unindexed.push(head));
+            self.index.remove(head);
         }
     }
 
     /// Removes a claim. A fingerprint covers the shard of its write, so no applied write here has the same.
     pub(crate) fn release(&mut self, key: &KeyUse) {
-        if let Some(claim) = self.get(key.id).filter(|it| it.fingerprint() == key.fingerprint) {
-            self.remove(claim.head());
+        if let Some(claim) = self.get(key.id).filter(|it| it.receipt().fingerprint() == key.fingerprint) {
+            self.remove(claim.receipt());
         }
     }
 
     /// Removes a key if it has this expiry, and otherwise returns it. The expiry identifies one write, so
     /// the key stays while the next write would get the same one.
-    pub(crate) fn forget(
-        &mut self,
-        now: ClusterTime,
-        key: &KeyUse,
-        expires: ClusterTime,
-    ) -> Option<Receipt<'_>> {
-        if self.get(key.id)?.expires() == expires && now.after(key.lifetime) != expires {
-            self.remove(head(expires, key.id));
+    pub(super) fn forget(&mut self, now: ClusterTime, key: &KeyUse, expires: ClusterTime) -> Option<Found> {
+        let found: Found = self.get(key.id)?;
+        if found.receipt().expires() == expires && now.after(key.lifetime) != expires {
+            self.remove(found.receipt());
+            return None;
         }
-        self.get(key.id)
+        Some(found)
+    }
+
+    #[inline]
+    fn has_expired_keys(&self, now: ClusterTime) -> bool {
+        self.chunks.first().is_some_and(|first| expiry(first) < now)
     }
 
     /// Called for each entry.
     #[inline]
     pub(crate) fn expire(&mut self, now: ClusterTime) {
-        if self.receipts.count > 0 {
-            let _ = (0..REMOVALS_PER_ENTRY).all(|_| self.remove_expired(now));
+        let mut removed: usize = 0;
+        while removed < REMOVALS_PER_ENTRY && self.has_expired_keys(now) {
+            removed += self.remove_expired(now);
         }
     }
 
-    /// Removes one expired key, if there is one.
-    pub(crate) fn remove_expired(&mut self, now: ClusterTime) -> bool {
-        let first = self.receipts.first().filter(|it| *it < head(now, [0; _]));
-        first.inspect(|first| self.remove(*first)).is_some()
+    /// Does the same for a table in memory that gets no entries. Returns the number of its keys.
+    pub(crate) fn expire_between_entries(&mut self, now: ClusterTime) -> u64 {
+        if self.has_expired_keys(now) {
+            self.expire(now);
+            self.end_batch();
+        }
+        self.chunks.count
+    }
+
+    /// Removes the expired keys of the first chunk, and returns their number.
+    fn remove_expired(&mut self, now: ClusterTime) -> usize {
+        let Some(name) = self.chunks.first() else { return 0 };
+        let (chunk, mut removed, mut end) = (self.chunks.read(name), 0, 0);
+        for (receipt, offset) in unpack(&chunk).take_while(|it| it.0.expires() < now) {
+            self.note(receipt, -1);
+            (removed, end) = (removed + 1, offset);
+        }
+        self.chunks.replace(Some(name), &chunk[end..]);
+        self.sweep_index(now, removed);
+        removed
+    }
+
+    fn sweep_index(&mut self, now: ClusterTime, keys: usize) {
+        let first: ClusterTime = self.chunks.first().map_or(now, expiry);
+        let committed: Option<ClusterTime> = self.undo.as_ref().and_then(|undo| undo.horizon);
+        self.index.sweep(keys, committed.map_or(first, |it| it.min(first)));
     }
 
     /// Returns the number of all keys, and of those of the user.
     fn counts(&self, key: &KeyUse) -> [u64; 2] {
-        [self.receipts.count as u64, self.per_user.get(&key.user).copied().unwrap_or(0)]
+        [self.chunks.count, self.per_user.get(&key.user).copied().unwrap_or(0)]
     }
 
-    /// Returns the stored output of a key, or `None` if the key is new, and there is room for it.
-    pub(crate) fn earlier(
+    /// Returns the stored receipt of a key, or `None` if the key is new, and there is room for it.
+    pub(super) fn earlier(
         &mut self,
         now: ClusterTime,
         logged: &LoggedKey,
-    ) -> Result<Option<&[u8]>, SessionError> {
+    ) -> Result<Option<Found>, SessionError> {
         let key = logged.key();
-        if self.get(key.id).is_some_and(|it| it.expires() >= now) {
-            let receipt = self.get(key.id).filter(|it| logged.repeats(it.fingerprint()));
-            return receipt.map(|it| Some(it.output())).ok_or(SessionError::KeyReused);
+        if let Some(found) = self.get(key.id).filter(|it| it.receipt().expires() >= now) {
+            let is_retry: bool = logged.repeats(found.receipt().fingerprint());
+            return is_retry.then_some(Some(found)).ok_or(SessionError::KeyReused);
         }
-        loop {
-            let [all, of_user] = self.counts(key);
-            let result = match () {
-                () if of_user >= key.user_keys_max => Err(SessionError::TooManyKeysOfUser),
-                () if all >= key.keys_max => Err(SessionError::TooManyKeys),
-                () => Ok(None),
-            };
-            // After a pause, most keys can be expired ones that wait for their removal.
-            if self.receipts.first().is_none_or(|first| first >= head(now, [0; _])) {
-                note_key_usage([(all + 1, key.keys_max), (of_user + 1, key.user_keys_max)]);
-                return result;
-            }
-            if result.is_ok() {
-                return result;
-            }
+        // After a pause, most keys can be expired ones that wait for their removal. Only their chunks know
+        // their users.
+        while self.counts(key)[1] >= key.user_keys_max && self.has_expired_keys(now) {
             self.remove_expired(now);
         }
+        let ([mut all, of_user], is_exact) = (self.counts(key), !self.has_expired_keys(now));
+        if all >= key.keys_max && !is_exact {
+            all = self.chunks.count_from(head(now, [0; _]));
+        }
+        let result = match () {
+            () if of_user >= key.user_keys_max => Err(SessionError::TooManyKeysOfUser),
+            () if all >= key.keys_max => Err(SessionError::TooManyKeys),
+            () => Ok(None),
+        };
+        if is_exact || result.is_err() {
+            note_key_usage([(all + 1, key.keys_max), (of_user + 1, key.user_keys_max)]);
+        }
+        result
     }
 
     /// Returns how long it takes until enough keys have expired to make room for this one.
@@ -213,10 +225,13 @@ impl KeyTable {
         self.room_at.retain(|_, (_, until)| *until > now);
         let limits = [(None, key.keys_max), (Some(key.user), key.user_keys_max)];
         let times = limits.into_iter().zip(self.counts(key)).filter_map(|((user, limit), count)| {
-            let surplus = count.checked_sub(limit)? as usize;
+            let surplus: u64 = count.checked_sub(limit)?;
             let search = || {
-                let mut counted = self.receipts.iter().filter(|it| user.is_none_or(|user| it.user() == user));
-                let at = counted.nth(surplus).map_or(now, Receipt::expires).after(Duration::from_millis(1));
+                let last = match user {
+                    None => self.chunks.nth(surplus),
+                    Some(user) => nth_of_user(&self.chunks, user, surplus),
+                };
+                let at = last.map_or(now, expiry).after(Duration::from_millis(1));
                 // A user at the limit gets no further keys, but the reserve of the table does.
                 (at, now.after(SEARCH_INTERVAL).max(user.map_or(now, |_| at)))
             };
@@ -225,26 +240,59 @@ impl KeyTable {
         times.max().map_or(Duration::ZERO, |at| at.since(now))
     }
 
-    /// Stores a key. If the large outputs exceed `budget`, drops the oldest ones.
+    /// Stores a key. If the large outputs exceed their budget, drops the oldest ones. `budget` is that for a
+    /// table in memory.
     pub(crate) fn record(&mut self, now: ClusterTime, key: &KeyUse, output: &[u8], budget: u64) {
         let expires = now.after(key.lifetime);
         let output = if output.len() <= OUTPUT_BYTES_MAX { output } else { &[] };
+        let earlier: Option<Found> = self.get(key.id).inspect(|it| self.remove(it.receipt()));
         // A retry renews a claim. The first fingerprint stays, as in the shard of the write.
-        let first = self.get(key.id).filter(|it| it.expires() >= now);
+        let first = earlier.as_ref().map(Found::receipt).filter(|it| it.expires() >= now);
         let fingerprint = first.map_or(key.fingerprint, Receipt::fingerprint);
         let bytes = [&head(expires, key.id)[..], &key.user, &fingerprint, output].concat();
         self.insert(Receipt::of(&bytes).expect("the fields have their sizes"));
+        self.sweep_index(now, 1);
+        let budget: u64 = if self.chunks.is_on_disk { LARGE_BYTES_ON_DISK } else { budget };
         // A key that outlives this one is from before a reduction of the lifetime.
         let later = head(ClusterTime(expires.0.saturating_add(1)), [0; _]);
-        while self.large_bytes > budget
-            && let Some(oldest) = self.large.range(later..).next().or(self.large.first())
+        while self.chunks.large_bytes > budget
+            && let Some(oldest) = self.chunks.seek_large(later).or_else(|| self.chunks.seek_large([0; _]))
         {
-            self.drop_output(*oldest);
+            self.drop_output(oldest.receipt());
         }
     }
 
-    pub(crate) fn drop_output(&mut self, head: Head) {
-        let bytes = self.receipts.seek(head).expect("the caller has found the receipt").without_output();
-        self.insert(Receipt::of(&bytes).expect("the fields have their sizes"));
+    fn drop_output(&mut self, receipt: Receipt<'_>) {
+        self.chunks.set(receipt.head(), Receipt::of(&receipt.without_output()));
+        self.chunks.merge(receipt.head());
+        self.note(receipt, 0);
     }
+
+    /// Reads all chunks, and drops the outputs that pass the test.
+    pub(crate) fn erase(&mut self, now: ClusterTime, is_erased: &dyn Fn(&[u8]) -> bool) {
+        // Other entries remove only a few, and the hashes of an erased user may be among the rest.
+        while self.has_expired_keys(now) {
+            self.remove_expired(now);
+        }
+        let mut next: Option<Head> = self.chunks.first();
+        while let Some(name) = next {
+            let chunk = self.chunks.read(name);
+            unpack(&chunk).filter(|it| is_erased(it.0.output())).for_each(|it| self.drop_output(it.0));
+            next = self.chunks.names(Bound::Excluded(name)).next();
+        }
+    }
+}
+
+/// Returns the head of the user's receipt that follows `skipped` others. On disk, it can be an earlier head.
+fn nth_of_user(chunks: &Chunks, user: User, mut skipped: u64) -> Option<Head> {
+    for (number, name) in chunks.names(Bound::Unbounded).enumerate() {
+        if chunks.is_on_disk && number == SEARCH_CHUNKS_MAX {
+            return Some(name);
+        }
+        for (receipt, _) in unpack(&chunks.read(name)).filter(|it| it.0.user() == user) {
+            let Some(rest) = skipped.checked_sub(1) else { return Some(receipt.head()) };
+            skipped = rest;
+        }
+    }
+    None
 }

@@ -3,7 +3,11 @@
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{KeyUse, LoggedKey, receipts::Receipt, table::KeyTable};
+use super::{
+    KeyUse, LoggedKey,
+    receipts::{Found, Receipt},
+    table::KeyTable,
+};
 use crate::{
     error::SessionError,
     replica::outcome::{Earlier, LOG_TARGET, Outcome, SKIPPED, explain_output},
@@ -20,7 +24,7 @@ impl KeyTable {
         key: &LoggedKey,
     ) -> Result<Earlier<O>, SessionError> {
         let Some(stored) = self.earlier(now, key)? else { return Ok(Earlier::None) };
-        Earlier::of(encoding, stored).map_err(output_is_gone)
+        Earlier::of(encoding, stored.receipt().output()).map_err(output_is_gone)
     }
 
     /// Stores a key without an output. A retry renews it, because its write may be applied only now. The
@@ -44,7 +48,8 @@ impl KeyTable {
     ) -> Outcome<S::Output> {
         let is_retryable =
             |it: &Receipt<'_>| S::ENCODING.decode(it.output()).is_ok_and(|it| S::is_retryable(&it));
-        match self.forget(now, key, expires).filter(|it| it.output() != SKIPPED && is_retryable(it)) {
+        let kept: Option<Found> = self.forget(now, key, expires);
+        match kept.as_ref().map(Found::receipt).filter(|it| it.output() != SKIPPED && is_retryable(it)) {
             Some(receipt) => Outcome::Expires(receipt.expires()),
             None => Outcome::Wait(self.time_until_room(now, key)),
         }

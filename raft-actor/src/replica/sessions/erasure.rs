@@ -14,15 +14,14 @@ impl SessionTable {
         encoding: Encoding,
         is_erased: impl Fn(&O) -> bool,
     ) {
-        // Other entries remove only a few, and the hashes of an erased user may be among the rest.
-        while self.keys.remove_expired(now) {}
-        self.erase_answers(&|answer| encoding.decode(answer).ok().is_none_or(|output| is_erased(&output)));
+        self.erase_answers(now, &|answer| {
+            encoding.decode(answer).ok().is_none_or(|output| is_erased(&output))
+        });
     }
 
-    fn erase_answers(&mut self, is_erased: &dyn Fn(&[u8]) -> bool) {
+    fn erase_answers(&mut self, now: ClusterTime, is_erased: &dyn Fn(&[u8]) -> bool) {
         let is_erased = |answer: &[u8]| !answer.is_empty() && answer != SKIPPED && is_erased(answer);
-        let erased = self.keys.receipts.iter().filter(|it| is_erased(it.output())).map(|it| it.head());
-        Vec::from_iter(erased).into_iter().for_each(|head| self.keys.drop_output(head));
+        self.keys.erase(now, &is_erased);
         for id in Vec::<SessionId>::from_iter(self.sessions.keys().copied()) {
             self.change(id, |session| {
                 let mut changed = Sequences::new();

@@ -69,7 +69,7 @@ impl SavedKey {
 
 /// Returns each key with its encoded output. An output that is gone is empty.
 pub fn saved_keys(table: &SessionTable) -> impl ExactSizeIterator<Item = (SavedKey, &[u8])> {
-    Vec::from_iter(table.keys.receipts.iter()).into_iter().map(|receipt| {
+    Vec::from_iter(table.keys.chunks.iter()).into_iter().map(|receipt| {
         let halves = receipt.bytes()[TIME_BYTES..Receipt::OUTPUT_START].as_chunks().0;
         let [high, low] = [halves[0], halves[1]].map(u128::from_be_bytes);
         (SavedKey { hashes: format!("{high:032x}{low:032x}"), expires: receipt.expires() }, receipt.output())

@@ -151,6 +151,7 @@ impl Router {
         };
         let outcome = match write {
             SessionCommand::BuiltIn(_) => {
+                let command: Bytes = replica.keys.limit(command, &self.config, self.replicas.count());
                 self.application.submit_encoded(replica, None, target.shard, since, &command).await
             }
             write => super::write(replica, target.shard, write).await,

@@ -3,12 +3,13 @@
 //! The router and its tasks have no type parameter. Otherwise, each application would compile them again
 //! after every edit.
 
-use std::{any::Any, marker::PhantomData};
+use std::{any::Any, marker::PhantomData, sync::Arc};
 
 use bytes::Bytes;
 
 use super::{
     data_group::{AnyShards, GroupCommand, Shards},
+    key_budget::KeyBudget,
     shard::Shard,
 };
 use crate::{
@@ -44,6 +45,7 @@ pub(crate) trait Application: Send + Sync {
         &self,
         builder: NodeBuilder<Untyped>,
         impairment: ImpairmentWatch,
+        keys: Arc<KeyBudget>,
     ) -> BoxFuture<'static, Result<Node<Untyped>, StartError>>;
     fn shards<'a>(&self, state: &'a dyn Any) -> &'a dyn AnyShards;
     fn shards_mut<'a>(&self, state: &'a mut dyn Any) -> &'a mut dyn AnyShards;
@@ -116,9 +118,10 @@ impl<S: Sharded> Application for Typed<S> {
         &self,
         builder: NodeBuilder<Untyped>,
         impairment: ImpairmentWatch,
+        keys: Arc<KeyBudget>,
     ) -> BoxFuture<'static, Result<Node<Untyped>, StartError>> {
         let mut shards = Shards::<S>::default();
-        shards.impairment = impairment;
+        (shards.impairment, shards.keys) = (impairment, keys);
         builder.start_with(shards)
     }
 

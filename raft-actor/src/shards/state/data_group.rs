@@ -9,7 +9,10 @@ use std::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::shard::{Shard, to_bytes};
+use super::{
+    key_budget::KeyBudget,
+    shard::{Shard, to_bytes},
+};
 use crate::{
     entry::SnapshotView,
     node::{Impairment, ImpairmentWatch},
@@ -45,6 +48,7 @@ pub(in crate::shards) struct Shards<S> {
     time: ClusterTime,
     /// Reports `unreadable` to the node.
     pub(crate) impairment: ImpairmentWatch,
+    pub(super) keys: Arc<KeyBudget>,
 }
 
 /// Returns the state of a data group before its first entry.
@@ -428,6 +432,19 @@ impl<S: Sharded> Shards<S> {
         }
     }
 
+    /// An idle shard must not keep its expired keys, because they count for the budget. No output depends on
+    /// them, so replicas can remove them at different entries.
+    fn count_keys(&mut self) {
+        let counts = self.slots.values_mut().map(|slot| match &mut slot.content {
+            Content::Serving(shard) => {
+                let now: ClusterTime = shard.time_at(self.time);
+                shard.machine.expire_keys(now)
+            }
+            _ => 0,
+        });
+        self.keys.note_count(counts.sum());
+    }
+
     fn report_unreadable(&self) {
         let is_served = |id: &ShardId| self.slots.get(id).is_some_and(|slot| slot.stage() == Stage::Serving);
         let shards: BTreeSet<ShardId> = self.unreadable.keys().copied().filter(is_served).collect();
@@ -554,6 +571,7 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
             };
             batch.reply(reply);
         }
+        self.count_keys();
         Ok(())
     }
 
@@ -653,8 +671,9 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
             };
             restored.insert(id, generation, content);
         }
-        let restored = Shards { impairment: self.impairment.clone(), ..restored };
+        let restored = Shards { impairment: self.impairment.clone(), keys: self.keys.clone(), ..restored };
         discard(std::mem::replace(self, restored));
+        self.count_keys();
         self.report_unreadable();
         Ok(())
     }

@@ -1,10 +1,16 @@
 //! The handles to this node's replicas of the data groups.
 
-use std::{any::Any, collections::BTreeMap, ops::Deref, sync::Mutex};
+use std::{
+    any::Any,
+    collections::BTreeMap,
+    ops::Deref,
+    sync::{Arc, Mutex},
+};
 
 use super::{
     application::Application,
     data_group::{AnyShards, GroupCommand},
+    key_budget::KeyBudget,
 };
 use crate::{
     error::ReadError,
@@ -24,6 +30,7 @@ use crate::{
 pub(crate) struct Replica {
     pub(crate) node: Node<Untyped>,
     pub(crate) application: &'static dyn Application,
+    pub(crate) keys: Arc<KeyBudget>,
 }
 
 impl Deref for Replica {
@@ -124,6 +131,10 @@ impl LocalReplicas {
 
     pub(crate) fn all(&self) -> BTreeMap<GroupId, Replica> {
         lock(&self.0).replicas.clone()
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        lock(&self.0).replicas.len()
     }
 
     pub(crate) fn insert(&self, group: GroupId, replica: Replica) {

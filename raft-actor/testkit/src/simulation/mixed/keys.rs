@@ -26,12 +26,14 @@ pub(super) struct KeyedWrite {
     count: Option<i64>,
 }
 
-fn request(counter: u8, position: usize, fingerprint: u64) -> KeyedRequest {
-    let key = ((position as u128) << 8 | u128::from(counter)).to_be_bytes();
-    KeyedRequest { key, user: Some([counter; 8]), fingerprint }
-}
-
 impl Cluster<'_> {
+    fn request(&self, counter: u8, position: usize, fingerprint: u64) -> KeyedRequest {
+        let mut key = ((position as u128) << 8 | u128::from(counter)).to_be_bytes();
+        // A store reads a chunk from disk for each key with the same first bytes, so only a few share them.
+        key[0] = if self.recipe.store.is_some() { position as u8 } else { 0 };
+        KeyedRequest { key, user: Some([counter; 8]), fingerprint }
+    }
+
     pub(super) async fn write_with_new_key(&self, server: &Server, counter: u8, padding: usize) -> bool {
         let (began, padding) = (self.runtime.now().0, Bytes::from([MARK, &vec![1; padding]].concat()));
         let position = {
@@ -55,7 +57,7 @@ impl Cluster<'_> {
         }
         // The next counter is usually in another shard.
         let other = ((counter + 1) % super::counters::KEYS, Bytes::new());
-        match server.write_keyed(request(counter, position, 1 << 32 | 1 << 16), other).await {
+        match server.write_keyed(self.request(counter, position, 1 << 32 | 1 << 16), other).await {
             Ok(Err(KeyRefusal { error: SessionError::KeyReused, .. })) => self.monitor.note(REUSED),
             Ok(output) => self.monitor.fail(EXACTLY_ONCE, format!("a reused key gets {output:?}")),
             Err(_) => {}
@@ -67,7 +69,7 @@ impl Cluster<'_> {
         let KeyedWrite { began, padding, .. } =
             self.history.borrow()[counter as usize].keyed[position].clone();
         let is_retry = self.runtime.now().0 > began;
-        let result = server.write_keyed(request(counter, position, 0), (counter, padding)).await;
+        let result = server.write_keyed(self.request(counter, position, 0), (counter, padding)).await;
         let calls = &mut self.history.borrow_mut()[counter as usize];
         match (&result, calls.keyed[position].count) {
             (Ok(Ok(count)), None) => {
