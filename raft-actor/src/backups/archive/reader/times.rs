@@ -57,6 +57,11 @@ impl Archive {
 
     /// Fails unless the entries between two marks contain no command.
     async fn check_idle(&mut self, mark: Mark, next: Mark) -> Result<(), Refusal> {
+        // A gap comes first, because no target could include the commands.
+        let end: LogIndex = self.history.coverage().end_from(mark.index);
+        if end < next.index {
+            return Err(self.gap_after(end, end));
+        }
         let mut last: LogIndex = mark.index;
         while last < next.index {
             let file = self.file_after(last).await?.ok_or_else(|| self.gap_after(last, last))?;
