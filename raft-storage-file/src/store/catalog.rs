@@ -1,5 +1,7 @@
 //! Compares the catalog with the declarations of a build, and changes it.
 
+use std::sync::Arc;
+
 use raft_actor::{Encoding, entry::SnapshotMeta};
 
 pub(super) use super::table::catalog::{CATALOG, Catalog, Dropped, IndexHead};
@@ -90,7 +92,7 @@ impl Transaction<'_> {
         change(&mut catalog);
         let encoded = Encoding::encode_row_value(&catalog).map_err(|it| StoreError::new(it.to_string()));
         self.set_derived(&row_key(CATALOG.name, &()), Some(self.noted(encoded)?))?;
-        self.view.catalog = catalog.into();
+        self.view.catalog = Arc::new(catalog).into();
         Ok(())
     }
 }

@@ -2,6 +2,7 @@
 
 pub(super) mod chunks;
 pub(super) mod lease;
+mod pending;
 
 use std::{
     collections::VecDeque,
@@ -18,7 +19,10 @@ use raft_actor::{
 };
 use redb::{Durability, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 
-use self::lease::{Commit, Leases};
+use self::{
+    lease::{Commit, Leases},
+    pending::Pending,
+};
 use super::{
     capacities::{CAPACITIES_KEY, Capacities},
     cursor::{Bounds, PageSource, read_page},
@@ -33,17 +37,6 @@ use crate::store_format::{
 
 /// A commit reads every changed page again, so a transaction must not grow far beyond the cache.
 const EVICTED_PAGES_MAX: u64 = 1024;
-
-/// Numbers the transactions of all databases, because a table of keys outlives the rewrite of its file.
-static TRANSACTIONS: AtomicU64 = AtomicU64::new(0);
-
-/// redb copies and hashes each page that a transaction changes. So batches share a transaction, until a
-/// digest, a flush or a full cache needs its commit.
-struct Pending {
-    write: WriteTransaction,
-    evictions_at_start: u64,
-    number: u64,
-}
 
 pub(super) struct Database {
     /// `None` if the database is closed, or was too damaged to open.
@@ -64,6 +57,8 @@ pub(super) struct Usage(u64, u64);
 
 struct Open {
     pending: Option<Pending>,
+    /// The rows for reads while nothing is pending.
+    committed: Option<ReadOnlyTable<Raw, Raw>>,
     redb: redb::Database,
     /// Whether a batch is newer than the last commit with an fsync.
     has_changes: bool,
@@ -77,17 +72,25 @@ pub(super) struct Handles {
 
 impl Open {
     fn transaction(&mut self) -> Result<Pending, redb::Error> {
-        if let Some(pending) = self.pending.take() {
+        self.committed = None;
+        if let Some(mut pending) = self.pending.take() {
+            pending.close_rows();
             return Ok(pending);
         }
         let mut write = self.redb.begin_write()?;
         write.set_durability(Durability::None)?;
-        let number: u64 = TRANSACTIONS.fetch_add(1, Ordering::Relaxed);
-        Ok(Pending { write, evictions_at_start: self.redb.cache_stats().evictions(), number })
+        Ok(Pending::new(write, self.redb.cache_stats().evictions()))
     }
 
     fn commit(&mut self) -> Result<(), redb::Error> {
-        Ok(self.pending.take().map_or(Ok(()), |pending| pending.write.commit())?)
+        Ok(self.pending.take().map_or(Ok(()), |pending| pending.into_write().commit())?)
+    }
+
+    fn committed(&mut self) -> Result<&ReadOnlyTable<Raw, Raw>, redb::Error> {
+        match &mut self.committed {
+            Some(rows) => Ok(rows),
+            slot => Ok(slot.insert(self.redb.begin_read()?.open_table(ROWS)?)),
+        }
     }
 
     fn read(&mut self, table: TableDefinition<Raw, Raw>) -> Result<ReadOnlyTable<Raw, Raw>, redb::Error> {
@@ -99,7 +102,7 @@ impl Open {
 impl Database {
     pub(super) fn new(redb: redb::Database, health: Arc<Health>, handles: Handles) -> Database {
         handles.file.queue_syncs();
-        let open = Mutex::new(Some(Open { pending: None, redb, has_changes: false }));
+        let open = Mutex::new(Some(Open { pending: None, committed: None, redb, has_changes: false }));
         Database {
             open,
             health,
@@ -217,24 +220,22 @@ impl Database {
             Ok(Commit { rows: self.access(&mut slot, |open| open.read(ROWS))?, usage: self.usage() })
         })?;
         let pending = self.access(&mut slot, Open::transaction)?;
-        let write: Arc<WriteTransaction> = Arc::new(pending.write);
-        self.chunks.lock().lent = Some((pending.number, write.clone()));
-        let outcome = catch_unwind(AssertUnwindSafe(|| batch(&write)));
+        self.chunks.lock().lent = Some((pending.number, pending.write().clone()));
+        let outcome = catch_unwind(AssertUnwindSafe(|| batch(pending.write())));
         self.chunks.lock().lent = None;
-        let pending = Pending { write: Arc::into_inner(write).expect("the batch has ended"), ..pending };
         let records = match outcome {
             Ok(Ok(records)) => records,
             failed => {
+                self.chunks.lock().aborted = Some(pending.number);
                 // During a panic, redb would leak the pages of the transaction instead of aborting it. The
                 // next access reports an error of the abort.
-                let _ = self.health.guard(|| Ok(pending.write.abort()?));
-                self.chunks.lock().aborted = Some(pending.number);
+                let _ = self.health.guard(|| Ok(pending.into_write().abort()?));
                 drop(slot);
                 return failed.unwrap_or_else(|panic| resume_unwind(panic)).map(drop);
             }
         };
         Ok(self.access(&mut slot, |open| {
-            self.store(&pending.write, records)?;
+            self.store(pending.write(), records)?;
             let evictions = open.redb.cache_stats().evictions() - pending.evictions_at_start;
             (open.pending, open.has_changes) = (Some(pending), true);
             if evictions > EVICTED_PAGES_MAX { open.commit() } else { Ok(()) }
@@ -269,9 +270,9 @@ impl Database {
 
     /// Reads the latest value of a row, without a commit.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        self.access(&mut self.lock(), |open| match &open.pending {
-            Some(pending) => verified_value(&pending.write.open_table(ROWS)?, key),
-            None => verified_value(&open.redb.begin_read()?.open_table(ROWS)?, key),
+        self.access(&mut self.lock(), |open| match &mut open.pending {
+            Some(pending) => pending.read(|rows| verified_value(rows, key)),
+            None => verified_value(open.committed()?, key),
         })
     }
 
@@ -281,7 +282,7 @@ impl Database {
         self.access(&mut slot, |open| {
             // Each attempt would add to the backlog.
             if file.lack_of_space().is_none() {
-                let mut write = open.transaction()?.write;
+                let mut write = open.transaction()?.into_write();
                 write.set_durability(Durability::Immediate)?;
                 // After a crash, redb would otherwise read the whole file before it opens it.
                 write.set_quick_repair(true);
@@ -361,9 +362,9 @@ impl PageSource for Database {
         is_forward: bool,
         rows_max: usize,
     ) -> Result<VecDeque<Row>, StoreError> {
-        self.access(&mut self.lock(), |open| match &open.pending {
-            Some(pending) => read_page(pending.write.open_table(ROWS)?.range(bounds)?, is_forward, rows_max),
-            None => read_page(open.redb.begin_read()?.open_table(ROWS)?.range(bounds)?, is_forward, rows_max),
+        self.access(&mut self.lock(), |open| match &mut open.pending {
+            Some(pending) => pending.read(|rows| read_page(rows.range(bounds)?, is_forward, rows_max)),
+            None => read_page(open.committed()?.range(bounds)?, is_forward, rows_max),
         })
     }
 }

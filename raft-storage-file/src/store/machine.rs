@@ -93,13 +93,12 @@ impl Latest {
     }
 
     fn of<S: Store>(tables: &View<'_>, database: &Arc<Database>) -> Result<Latest, StoreError> {
-        Ok(Latest {
-            view: View::current(database, tables.schema),
-            deadline: tables.confirm(S::next_deadline(tables))?,
-            own_deadline: tables.catalog()?.next_step(),
-            queues: QueueReaders::of(tables, database)?,
-            database: database.clone(),
-        })
+        let deadline: Option<ClusterTime> = tables.confirm(S::next_deadline(tables))?;
+        let own_deadline: Option<ClusterTime> = tables.catalog()?.next_step();
+        let mut view: View<'static> = View::current(database, tables.schema);
+        view.catalog = tables.catalog.clone();
+        let queues: QueueReaders = QueueReaders::of(tables, database)?;
+        Ok(Latest { view, deadline, own_deadline, queues, database: database.clone() })
     }
 
     /// Decodes the first row of each table, so that a build with entirely other types does not even start.
@@ -513,7 +512,7 @@ impl<S: Store> Backend for StoreMachine<S> {
     }
 
     fn view(&self, wait_max: Option<Duration>) -> Option<Arc<dyn ReadView>> {
-        Some(lend(&self.latest.database, Schema(S::TABLES), wait_max))
+        Some(lend(&self.latest.database, &self.latest.view, wait_max))
     }
 
     fn keys(&mut self) -> Option<&mut dyn KeyBackend> {

@@ -6,7 +6,6 @@ use raft_actor::{ReadError, internal::ReadView};
 
 use super::{
     database::{Database, lease::Lease},
-    table::Schema,
     transaction::View,
 };
 
@@ -14,11 +13,11 @@ struct Lent(View<'static>, Arc<Lease>);
 
 pub(super) fn lend(
     database: &Arc<Database>,
-    schema: Schema,
+    latest: &View<'_>,
     wait_max: Option<Duration>,
 ) -> Arc<dyn ReadView> {
     let lease: Arc<Lease> = Lease::new(database, wait_max);
-    Arc::new(Lent(View::leased(lease.clone(), database, schema), lease))
+    Arc::new(Lent(latest.leased(lease.clone(), database), lease))
 }
 
 impl ReadView for Lent {

@@ -38,7 +38,7 @@ pub struct View<'a> {
     pub(super) schema: Schema,
     pub(super) capacities: Arc<Capacities>,
     /// Read on demand.
-    pub(super) catalog: OnceLock<Catalog>,
+    pub(super) catalog: OnceLock<Arc<Catalog>>,
     /// The first error that the application has received.
     error: OnceLock<StoreError>,
 }
@@ -129,8 +129,9 @@ impl<'a> View<'a> {
         View::new(Source::Current(database.clone()), database, schema)
     }
 
-    pub(super) fn leased(lease: Arc<Lease>, database: &Database, schema: Schema) -> View<'a> {
-        View::new(Source::Leased(lease), database, schema)
+    /// Returns a view of the same state as this one.
+    pub(super) fn leased(&self, lease: Arc<Lease>, database: &Database) -> View<'static> {
+        View { catalog: self.catalog.clone(), ..View::new(Source::Leased(lease), database, self.schema) }
     }
 
     /// Replaces a result of the application with any error that the application has ignored.
@@ -163,7 +164,7 @@ impl<'a> View<'a> {
             return Ok(catalog);
         }
         let stored: Option<Catalog> = self.get(CATALOG, &())?;
-        Ok(self.catalog.get_or_init(|| stored.unwrap_or_default()))
+        Ok(self.catalog.get_or_init(|| Arc::new(stored.unwrap_or_default())))
     }
 
     /// Fails unless the application may use the rows with this name.
