@@ -1,13 +1,14 @@
 //! Passes a request of actix-web to an axum router. The two use different versions of the crate `http`.
 
-use std::{panic::resume_unwind, sync::Arc};
+use std::{future::poll_fn, mem::replace, panic::resume_unwind, sync::Arc, task::Poll};
 
 use actix_web::{
     HttpMessage, HttpRequest, HttpResponse,
     body::{self, BodyStream, SizedStream},
     dev::Payload,
     http::{Method, StatusCode, Version},
-    rt, web,
+    rt,
+    web::{self, Bytes},
 };
 use axum::{
     Router,
@@ -19,20 +20,25 @@ use axum::{
         response::Parts,
     },
 };
+use futures_util::StreamExt;
 use raft_actor::internal::FeedHistory;
 use raft_actor_client::error::ErrorKind;
 use raft_net_http::internal::{BodyHash, LoggedIn, RequestKey, Upload};
 use tokio::{runtime::Handle, sync::oneshot, task::JoinError};
 use tower_service::Service as _;
 
-use super::pipe::{Reader, pipe};
+use super::pipe::{Reader, pipe, whole};
 use crate::error::Error;
 
-/// A response whose body is still being produced.
 struct Response {
     head: Parts,
-    length: Option<u64>,
-    body: Reader,
+    body: ResponseBody,
+}
+
+enum ResponseBody {
+    Whole(Bytes),
+    /// It is still being produced, and may have a length.
+    Piped(Reader, Option<u64>),
 }
 
 /// Runs the router on `runtime`. If the client disconnects, actix-web drops this future, which drops the
@@ -44,7 +50,11 @@ pub(super) async fn forward(
     payload: web::Payload,
 ) -> Result<HttpResponse, Error> {
     let is_head: bool = request.method() == Method::HEAD;
-    let request: Request = convert_request(&request, payload.into_inner())
+    let payload: Payload = payload.into_inner();
+    if !matches!(payload, Payload::None) {
+        let_the_body_arrive().await;
+    }
+    let request: Request = convert_request(&request, payload)
         .map_err(|error| Error::new(ErrorKind::Invalid, format!("cannot read the request: {error}")))?;
     let (reply, response) = oneshot::channel();
     let task = runtime.spawn(respond(router, request, RequestKey::current(), reply));
@@ -57,6 +67,19 @@ pub(super) async fn forward(
         return Err(Error::new(ErrorKind::Unknown, message));
     };
     Ok(convert_response(response, is_head))
+}
+
+/// actix-web calls a handler before it decodes the bytes that have arrived with the head.
+async fn let_the_body_arrive() {
+    let mut is_first: bool = true;
+    let once = poll_fn(|task| {
+        if !replace(&mut is_first, false) {
+            return Poll::Ready(());
+        }
+        task.waker().wake_by_ref();
+        Poll::Pending
+    });
+    once.await;
 }
 
 async fn respond(
@@ -74,9 +97,18 @@ async fn respond(
     // The response to `HEAD` has a length, but an empty body.
     let declared: Option<u64> =
         head.headers.get(CONTENT_LENGTH).and_then(|it| it.to_str().ok()?.parse().ok());
-    let length: Option<u64> = declared.or(body.size_hint().exact());
-    let (writer, body) = pipe(body.into_data_stream());
-    if reply.send(Response { head, length, body }).is_ok() {
+    let (exact, chunks) = (body.size_hint().exact(), body.into_data_stream());
+    let length: Option<u64> = declared.or(exact);
+    // Any other body may block or fail, so its head must leave first.
+    let chunks = match exact.is_some() && exact == length {
+        true => match whole(chunks) {
+            Ok(bytes) => return drop(reply.send(Response { head, body: ResponseBody::Whole(bytes) })),
+            Err(chunks) => chunks.left_stream(),
+        },
+        false => chunks.right_stream(),
+    };
+    let (writer, body) = pipe(chunks);
+    if reply.send(Response { head, body: ResponseBody::Piped(body, length) }).is_ok() {
         writer.await;
     }
 }
@@ -108,13 +140,17 @@ fn convert_request(request: &HttpRequest, payload: Payload) -> Result<Request, h
     if let Some(upload) = Upload::of(request) {
         builder = builder.extension(upload);
     }
+    let payload = match whole(payload) {
+        Ok(bytes) => return builder.body(Body::from(bytes)),
+        Err(payload) => payload,
+    };
     // The payload can't leave this thread. It has its own task, because a response can begin before it ends.
     let (writer, body) = pipe(payload);
     rt::spawn(writer);
     builder.body(Body::from_stream(body.into_stream()))
 }
 
-fn convert_response(Response { mut head, length, body }: Response, is_head: bool) -> HttpResponse {
+fn convert_response(Response { mut head, body }: Response, is_head: bool) -> HttpResponse {
     // Both versions of `http` accept the same statuses and header values.
     let status = StatusCode::from_u16(head.status.as_u16()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut builder = HttpResponse::build(status);
@@ -130,10 +166,11 @@ fn convert_response(Response { mut head, length, body }: Response, is_head: bool
     for (name, value) in &head.headers {
         builder.append_header((name.as_str(), value.as_bytes()));
     }
-    match length {
+    match body {
         // axum has removed the body, so the length of a stream is unknown.
         _ if is_head && !head.headers.contains_key(CONTENT_LENGTH) => builder.body(body::None::new()),
-        Some(length) => builder.body(SizedStream::new(length, body.into_stream())),
-        None => builder.body(BodyStream::new(body.into_stream())),
+        ResponseBody::Whole(bytes) => builder.body(bytes),
+        ResponseBody::Piped(body, Some(length)) => builder.body(SizedStream::new(length, body.into_stream())),
+        ResponseBody::Piped(body, None) => builder.body(BodyStream::new(body.into_stream())),
     }
 }

@@ -3,12 +3,28 @@
 use std::{fmt::Display, io, pin::pin};
 
 use actix_web::web::Bytes;
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{FutureExt, Stream, StreamExt, stream};
 use tokio::sync::mpsc::{self, Receiver, Sender};
 
 /// A chunk, an error, or `None` for the end. The end is explicit, so that a writer that panics or is dropped
 /// does not make a truncated body look complete.
 type Message = Option<io::Result<Bytes>>;
+
+/// Returns the whole body if it is ready in one chunk, because that needs no pipe. Otherwise, returns a stream
+/// of all its chunks.
+pub(super) fn whole<E>(
+    mut source: impl Stream<Item = Result<Bytes, E>> + Unpin,
+) -> Result<Bytes, impl Stream<Item = Result<Bytes, E>>> {
+    let taken: [Option<Result<Bytes, E>>; 2] = match source.next().now_or_never() {
+        Some(None) => return Ok(Bytes::new()),
+        Some(Some(Ok(first))) => match source.next().now_or_never() {
+            Some(None) => return Ok(first),
+            second => [Some(Ok(first)), second.flatten()],
+        },
+        first => [first.flatten(), None],
+    };
+    Err(stream::iter(taken.into_iter().flatten()).chain(source))
+}
 
 /// Returns a future that copies `source` into the pipe, and the other end of the pipe. The future ends with
 /// the source, or when the other end is dropped.

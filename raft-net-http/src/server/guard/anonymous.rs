@@ -38,7 +38,14 @@ impl Anonymous {
         (!is_reserved(&self.pattern)).then_some(&self.pattern)
     }
 
-    pub(super) fn has_method_of(&self, request: &HttpRequest) -> bool {
+    /// A quick check that spares most requests the search for their route.
+    pub(super) fn may_open(&self, request: &HttpRequest) -> bool {
+        let start: &str = self.pattern.split('{').next().unwrap_or_default();
+        self.has_method_of(request)
+            && [request.path(), request.match_info().as_str()].iter().any(|path| path.starts_with(start))
+    }
+
+    fn has_method_of(&self, request: &HttpRequest) -> bool {
         self.method == request.method() || (self.method == Method::GET && request.method() == Method::HEAD)
     }
 

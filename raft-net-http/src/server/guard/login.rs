@@ -107,7 +107,7 @@ impl LoginGate {
     }
 
     pub(super) fn is_anonymous(&self, request: &HttpRequest) -> bool {
-        if !self.anonymous.iter().any(|it| it.has_method_of(request)) {
+        if !self.anonymous.iter().any(|it| it.may_open(request)) {
             return false;
         }
         let path: &str = request.match_info().as_str();
