@@ -225,6 +225,25 @@ fn the_read_of_a_follower_covers_earlier_terms_and_all_that_the_leader_has_begun
 }
 
 #[test]
+fn entries_repeat_a_commit_index_only_briefly_and_only_for_a_follower_without_clients() {
+    let commit_sent = |millis: u64, read_index: u64, forwards: bool| {
+        let mut raft = follower();
+        elect(&mut raft);
+        acknowledge(&mut raft);
+        raft.commit_to(LogIndex(4));
+        let peer = raft.leadership_mut().unwrap().peers.get_mut(&NodeId(2)).unwrap();
+        (peer.read_index, peer.forwarded_at) = (LogIndex(read_index), forwards.then_some(Time(0)));
+        let now = Time(0).after(std::time::Duration::from_millis(millis));
+        raft.step(now, Input::Propose { commands: vec![Bytes::new()] }).iter().find_map(|it| match it {
+            Effect::Send { to: NodeId(2), message: Message::AppendEntries(it) } => Some(it.leader_commit.0),
+            _ => None,
+        })
+    };
+    assert_eq!(commit_sent(4, 0, false), Some(0));
+    assert_eq!([commit_sent(5, 0, false), commit_sent(4, 4, false), commit_sent(4, 0, true)], [Some(4); 3]);
+}
+
+#[test]
 fn the_protocol_ignores_an_action_that_breaks_a_rule() {
     let performs = |raft: &mut Protocol, change| {
         let before = raft.last_log_id();

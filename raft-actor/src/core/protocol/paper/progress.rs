@@ -31,6 +31,9 @@ const CATCH_UP_SHARE: u64 = 4;
 /// How long a commit index can wait for the next entries. A nearby client writes again within this time.
 const COMMIT_DELAY: Duration = Duration::from_millis(1);
 
+/// How long further entries repeat a commit index, so that the peer applies larger batches.
+const COMMIT_REPEAT: Duration = Duration::from_millis(5);
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct Progress {
     match_index: LogIndex,
@@ -47,6 +50,8 @@ pub(super) struct Progress {
     sent_commit: LogIndex,
     /// When the peer gets a message only for a higher one.
     pub(super) commit_due: Option<Time>,
+    /// The commit index that further entries repeat, and until when.
+    repeated: (LogIndex, Time),
     /// The latest read index of the peer, unless the heartbeat of its round has carried that commit index.
     pub(super) read_index: LogIndex,
     /// The latest heartbeat round that was sent, and the latest that was answered (thesis §6.4).
@@ -215,12 +220,29 @@ impl Progress {
         let delays_read = self.sent_commit < read_index && read_index < self.next_index;
         let lacks_commit =
             self.is_replicating() && (delays_read || (self.match_index >= index && self.sent_commit < index));
-        let has_clients =
-            || delays_read || self.forwarded_at.is_some_and(|at| now.since(at) < config.request_timeout);
-        let may_wait = lacks_commit && config.skips_panics() && !has_clients();
+        let may_wait = lacks_commit && !delays_read && self.may_lag(now, config);
         let due = may_wait.then(|| self.commit_due.unwrap_or(now.after(COMMIT_DELAY)));
         self.commit_due = due.filter(|due| *due > now);
         lacks_commit && self.commit_due.is_none()
+    }
+
+    fn may_lag(&self, now: Time, config: &Config) -> bool {
+        config.skips_panics() && self.forwarded_at.is_none_or(|at| now.since(at) >= config.request_timeout)
+    }
+
+    /// Returns the commit index for a message. Under load, a peer without clients hears less often of a new one.
+    pub(super) fn commit_to_send(
+        &mut self,
+        commit: LogIndex,
+        has_entries: bool,
+        now: Time,
+        config: &Config,
+    ) -> LogIndex {
+        let (index, until): (LogIndex, Time) = self.repeated;
+        if !(has_entries && now < until && self.read_index <= index && self.may_lag(now, config)) {
+            self.repeated = (commit, now.after(COMMIT_REPEAT));
+        }
+        commit.min(self.repeated.0)
     }
 
     /// Returns whether the peer has all entries up to `last`, and knows that they are committed.

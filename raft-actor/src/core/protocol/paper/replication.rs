@@ -169,7 +169,8 @@ impl Protocol {
         let Some(prev_term) = self.log.terms().term_at(prev) else { return };
         // Unlike `leaderCommit` in Figure 2, this can be below the commit index: with `skip_panics`, it ends
         // at what `leader_first` has cleared. A lower value only delays the follower.
-        let leader_commit = self.commit_for(LogIndex(prev.0 + entries.len() as u64));
+        let commit: LogIndex = self.commit_for(LogIndex(prev.0 + entries.len() as u64));
+        let leader_commit = peer.commit_to_send(commit, !entries.is_empty(), self.now, &self.config);
         let append = AppendEntries {
             term: self.term(),
             prev_log_id: LogId::new(prev_term, prev),
