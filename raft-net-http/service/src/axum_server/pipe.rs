@@ -10,8 +10,8 @@ use tokio::sync::mpsc::{self, Receiver, Sender};
 /// does not make a truncated body look complete.
 type Message = Option<io::Result<Bytes>>;
 
-/// Returns the whole body if it is ready in one chunk, because that needs no pipe. Otherwise, returns a stream
-/// of all its chunks.
+/// Returns the whole body if it is ready in one chunk, because that needs no pipe. Otherwise, returns a
+/// stream of all its chunks.
 pub(super) fn whole<E>(
     mut source: impl Stream<Item = Result<Bytes, E>> + Unpin,
 ) -> Result<Bytes, impl Stream<Item = Result<Bytes, E>>> {

@@ -230,7 +230,7 @@ impl Progress {
         config.skips_panics() && self.forwarded_at.is_none_or(|at| now.since(at) >= config.request_timeout)
     }
 
-    /// Returns the commit index for a message. Under load, a peer without clients hears less often of a new one.
+    /// Returns the commit index for a message. Under load, a peer without clients gets fewer new ones.
     pub(super) fn commit_to_send(
         &mut self,
         commit: LogIndex,
