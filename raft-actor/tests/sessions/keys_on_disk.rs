@@ -216,11 +216,12 @@ fn keys_on_disk_follow_their_model_through_panics_crashes_snapshots_erasures_and
         let (random, now) = (fastrand::Rng::with_seed(seed), (1 << 32) - 2500);
         let mut run = Run { random, model: Model::default(), now, log: Vec::new() };
         let disk = SimulatedStorage::new(0);
-        let (mut state, mut records) = open(&disk);
+        let (mut state, _) = open(&disk);
         while run.log.len() < 5000 {
             let start: usize = run.log.len();
             (0..run.random.u8(1..80)).for_each(|_| run.append());
             run.apply_from(&mut state, start);
+            let records: Records;
             match run.random.u8(..20) {
                 0..4 => records = panic_and_roll_back(&mut state, run.now),
                 4 => {
