@@ -168,8 +168,11 @@ fn the_dashboard_offers_every_action_on_a_phone_and_keeps_the_focus() {
     browser.click("#yes");
     browser.wait_for_text("#refusal", "node 2 already has the address");
     browser.press(ESCAPE);
-    let refusal = raftctl(&cluster.address(1), &["member", "add", "6", &cluster.address(2)]).unwrap_err();
-    assert!(refusal.to_string().contains("node 2 already has the address"), "{refusal}");
+    for command in ["member add 6", "member replace 2 6"] {
+        let line = format!("{command} {}", cluster.address(2));
+        let refusal = raftctl(&cluster.address(1), &Vec::from_iter(line.split(' '))).unwrap_err();
+        assert!(refusal.to_string().contains("node 2 already has the address"), "{refusal}");
+    }
 
     // An open question follows the cluster.
     browser.click("#node-2 .num");

@@ -92,7 +92,7 @@ impl Site {
 
     /// A change may be refused, or time out.
     async fn operate(&self, target: NodeId) {
-        let (change, stranger) = (MembershipChange::new(), NodeId(9));
+        let (change, stranger) = (MembershipChange::new(), STRANGER);
         let operation = async {
             let leader = self.cluster.node(self.cluster.leader().await);
             let _ = leader.write(2).await;
@@ -142,8 +142,12 @@ impl Site {
         let (kept, forgotten): (Vec<_>, Vec<_>) = self.runs.iter().enumerate().partition(|it| is_last(it.0));
         let reloaded: Story = story(&Vec::from_iter(kept.iter().flat_map(|(_, run)| run.events.clone())));
         truth.check(&reloaded.sentences(), &all);
-        assert!(reloaded.sentences() == whole.sentences() || !reloaded.gaps().is_empty(), "a reload");
-        assert!(reloaded.gaps().is_empty() || !forgotten.is_empty(), "nothing is missing");
+        // The stranger never runs, so its removal takes no events away.
+        let has_gaps: bool = reloaded.gaps().keys().any(|node| *node != STRANGER);
+        assert!(reloaded.sentences() == whole.sentences() || has_gaps, "a reload");
+        assert!(!has_gaps || !forgotten.is_empty(), "nothing is missing");
+        let is_removed: bool = whole.sentences().iter().any(|it| it.text.contains("9 was removed"));
+        assert!(!is_removed || whole.gaps().contains_key(&STRANGER), "a removed node is a gap");
 
         for _ in 0..4 {
             let events: Vec<ChangeEvent> = kept.iter().flat_map(|(_, run)| self.damaged(run)).collect();
@@ -151,6 +155,8 @@ impl Site {
         }
     }
 }
+
+const STRANGER: NodeId = NodeId(9);
 
 fn story(events: &[ChangeEvent]) -> Story {
     let mut story = Story::default();

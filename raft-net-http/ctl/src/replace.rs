@@ -174,7 +174,8 @@ fn plan(
     let has_taken_over: bool = has_vote && members.addresses.get(&new).is_some_and(|known| known == address);
     let priorities = members.priorities.get(&old).map(|priority| (new, *priority)).into_iter().collect();
     let learners = (!has_taken_over).then(|| (new, address.to_owned())).into_iter().collect();
-    let force: bool = members.addresses.get(&old).is_some_and(|known| is_same_address(known, address));
+    let has_old_address: bool = members.addresses.get(&old).is_some_and(|it| is_same_address(it, address));
+    let force: bool = has_old_address && !works(cluster, old);
     Ok([
         MembersChange { learners, force, ..MembersChange::default() },
         MembersChange { priorities, ..MembersChange::default() },

@@ -64,8 +64,8 @@ fn check_addresses(members: &Members, change: &MembersChange) -> Result<(), ApiE
         let mut kept = members.addresses.iter().filter(|(other, _)| stays(other));
         if let Some((other, _)) = kept.find(|(_, known)| is_same_address(known, address)) {
             let message = format!(
-                "node {other} already has the address {address}; use another address, or run `raftctl member \
-                 replace {other} {node} {address}`"
+                "node {other} already has the address {address}; use another address, or stop node {other} \
+                 for good and run `raftctl member replace {other} {node} {address}`"
             );
             return Err(ApiError::new(ErrorKind::Conflict, message));
         }

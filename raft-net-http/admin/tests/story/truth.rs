@@ -233,7 +233,7 @@ impl States {
 
     fn has_won(&self, time: u64, text: &str) -> bool {
         let (text, alone) =
-            text.split_once(" It had no leader for ").map_or((text, None), |it| (it.0, Some(it.1)));
+            text.split_once(" The winner had no leader for ").map_or((text, None), |it| (it.0, Some(it.1)));
         let [leader, term, ref voters @ ..] = numbers(text)[..] else { return false };
         let states: &[State] = &self.0[&leader];
         let Some(at) = states.iter().position(|it| it.leader == Some(leader) && it.term == term) else {

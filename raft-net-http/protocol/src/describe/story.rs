@@ -22,6 +22,7 @@ pub use self::record::Record;
 use crate::{
     describe::phrases::{list, size, span},
     events::{ChangeEvent, clock},
+    placeholder::Placeholder,
 };
 
 /// How many sentences a story has.
@@ -96,7 +97,21 @@ impl Story {
 
     /// Returns the nodes whose earlier events are missing, and the time before which they are.
     pub fn gaps(&self) -> BTreeMap<NodeId, u64> {
-        self.0.iter().filter_map(|(node, record)| Some((*node, record.incomplete_before()?))).collect()
+        let mut gaps: BTreeMap<NodeId, u64> =
+            self.0.iter().filter_map(|(node, record)| Some((*node, record.incomplete_before()?))).collect();
+        // A removed node takes its events with it.
+        for record in self.0.values() {
+            let mut before: Option<&Membership> = None;
+            for fact in facts(record) {
+                let Kind::Members(members) = fact.kind else { continue };
+                let earlier = before.replace(members).into_iter().flat_map(|it| it.nodes());
+                let removed = earlier.filter(|it| !members.contains(*it) && Placeholder::of(*it).is_none());
+                for node in removed.filter(|it| !self.0.contains_key(it)) {
+                    gaps.entry(node).or_insert(fact.time);
+                }
+            }
+        }
+        gaps
     }
 }
 
@@ -229,7 +244,7 @@ impl<'a> Teller<'a> {
             _ => format!("Node {} knows node {leader} as the leader of term {term}.", first.node),
         };
         if let Some(alone) = own.flatten() {
-            text += &format!(" It had no leader for {}.", span(alone));
+            text += &format!(" The winner had no leader for {}.", span(alone));
         }
         let before = self.leader.replace((term, leader));
         let previous: Option<NodeId> = before.filter(|(last, _)| last.0 + 1 == term.0).map(|(_, it)| it);

@@ -105,7 +105,11 @@ const showCluster = () => {
   $('all').hidden = !words.has_overview;
   $('tables').hidden = !words.has_tables;
   $('start').hidden = !tour.isPossible();
-  showStory(words, election => stage.play(view, replay(election, Object.keys(view.words.nodes))));
+  showStory(words, election => {
+    stage.play(view, replay(election, Object.keys(view.words.nodes)));
+    // On a phone, the list is below the picture.
+    if (innerWidth <= 760) $('view').scrollIntoView({ block: 'nearest' });
+  });
   showOne();
   tour.update();
   if (!stage.isPlaying) ring.update(view);

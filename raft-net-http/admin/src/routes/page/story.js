@@ -17,8 +17,8 @@ const tell = (key, { time, text, election }, replay) => {
 /** Each node keeps only its own events, in memory. */
 const describeGaps = ({ story, gaps, nodes }) => {
   const oldest = story.length > SENTENCES_MAX ? story[SENTENCES_MAX - 1].time : 0;
-  const reason = id => (!nodes[id].role ? '(no contact)' : gaps[id] > oldest ? `before ${clock(gaps[id])}` : '');
-  const byReason = Map.groupBy(Object.keys(nodes).filter(reason), reason), and = new Intl.ListFormat('en-GB');
+  const reason = id => (nodes[id] && !nodes[id].role ? '(no contact)' : gaps[id] > oldest ? `before ${clock(gaps[id])}` : '');
+  const byReason = Map.groupBy(Object.keys({ ...nodes, ...gaps }).filter(reason), reason), and = new Intl.ListFormat('en-GB');
   const missing = [...byReason].map(([text, ids]) => `${ids.length > 1 ? 'nodes' : 'node'} ${and.format(ids)} ${text}`);
   return missing.length ? `This list may lack events of ${missing.join(', and of ')}.` : '';
 };

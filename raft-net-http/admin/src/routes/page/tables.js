@@ -34,7 +34,7 @@ const showList = () => {
     html('th', { scope: 'row' }, html('button', { value: table.name, 'aria-pressed': table.name === reading.query?.table }, table.name)),
     html('td', {}, table.table ? `${table.kind} of ${table.table}` : table.kind),
     html('td', {}, table.key.join(', ')),
-    html('td', { class: table.state === 'ready' ? '' : 'bad' }, describe(table)));
+    html('td', { class: ['ready', 'dropped'].includes(table.state) ? '' : 'bad' }, describe(table)));
   patch($('tables'), tables.length ? [heading(['Name', 'Kind', 'Key', 'State']), html('tbody', {}, ...tables.map(row))] : []);
   document.body.classList.toggle('lost', Boolean(error));
   say($('from'), !error ? 'live' : at ? `old data from ${clock(at)}` : 'no data');
@@ -83,7 +83,7 @@ const read = async (query, cursors) => {
   showRows(lines);
   const count = `${lines.length || 'no'} ${lines.length === 1 ? 'row' : 'rows'}`;
   say($('note'), failure ? '' : `Page ${cursors.length} has ${count}, read at ${clock(Date.now())}. ${own.next ? 'More may follow.' : 'It is the last one.'}`);
-  say($('failure'), failure ? reason(failure) : '');
+  say($('failure'), !failure ? '' : failure.status ? failure.message : `The node did not respond at ${clock(Date.now())}. Read the rows again.`);
   $('failure').hidden = !failure;
   $('previous').disabled = cursors.length === 1;
   $('next').disabled = !own.next;
@@ -116,8 +116,13 @@ $('search').addEventListener('submit', event => {
   const prefix = parts.slice(0, parts.findLastIndex(Boolean) + 1);
   read({ table: reading.query.table, prefix, duplicates: form.has('duplicates') }, [null]);
 });
-$('previous').addEventListener('click', () => reading.cursors.length > 1 && read(reading.query, reading.cursors.slice(0, -1)));
-$('next').addEventListener('click', () => reading.next && read(reading.query, [...reading.cursors, reading.next]));
+/** The buttons are below the rows, and the new page begins above them. */
+const turn = async cursors => {
+  await read(reading.query, cursors);
+  $('reader').scrollIntoView();
+};
+$('previous').addEventListener('click', () => reading.cursors.length > 1 && turn(reading.cursors.slice(0, -1)));
+$('next').addEventListener('click', () => reading.next && turn([...reading.cursors, reading.next]));
 
 for (;;) {
   try {

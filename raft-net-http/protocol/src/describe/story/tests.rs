@@ -66,7 +66,8 @@ fn an_election_follows_its_cause_and_names_the_votes_and_the_time_without_a_lead
     ] {
         let lost = vec![(5290, 3, sign), (5295, 3, follows(2, None))];
         let story = after_election(3, &[lost, election(5300, 3, 3, &[2])].concat());
-        let won = format!("Node 3 won term 3 with the vote of node 2. It had no leader for {span} ms.");
+        let won =
+            format!("Node 3 won term 3 with the vote of node 2. The winner had no leader for {span} ms.");
         let first = "Node 1 won term 2 with the votes of nodes 2 and 3.";
         assert_eq!(texts(&story), [first, "Node 3 has lost its leader, node 1.", &won]);
         let Election { previous, lost_by, started, votes, won, .. } =
