@@ -1,6 +1,9 @@
 //! Times what an operator does to a running cluster of three nodes. All figures are in seconds.
 
-use std::{fs, time::Instant};
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
 
 use crate::{Result, cluster::Cluster, table::Figures};
 
@@ -48,7 +51,7 @@ fn restart(cluster: &mut Cluster, stop: impl FnOnce(&mut Cluster, usize) -> Resu
 
 /// Removes deleted data from the files of all nodes, which is the second step of an erasure.
 pub fn purge(cluster: &Cluster) -> Result {
-    match cluster.operator().purge()?.failed {
+    match cluster.operator().with_response_timeout(Duration::from_hours(1)).purge()?.failed {
         failed if failed.is_empty() => Ok(()),
         failed => Err(format!("the purge has failed: {failed:?}").into()),
     }
