@@ -264,7 +264,10 @@ pub enum SessionError {
     KeyReused,
     /// The write was rejected: the cluster or the shard has `idempotency_keys_max` keys, and this one is new.
     /// What to do: Retry when keys have expired, or raise the limit.
-    #[error("the cluster has too many idempotency keys; try again later, or raise `idempotency_keys_max`")]
+    #[error(
+        "the cluster has too many idempotency keys; try again later, or raise `idempotency_keys_max`, and \
+         with shards `idempotency_node_keys_max`"
+    )]
     TooManyKeys,
     /// The write was rejected: its user has `idempotency_user_keys_max` keys, and this one is new.
     /// What to do: Retry when keys have expired, or raise the limit.
