@@ -1,6 +1,6 @@
 //! Passes a request of actix-web to an axum router. The two use different versions of the crate `http`.
 
-use std::{future::poll_fn, mem::replace, panic::resume_unwind, sync::Arc, task::Poll};
+use std::{panic::resume_unwind, sync::Arc};
 
 use actix_web::{
     HttpMessage, HttpRequest, HttpResponse,
@@ -21,7 +21,7 @@ use axum::{
     },
 };
 use futures_util::StreamExt;
-use raft_actor::internal::FeedHistory;
+use raft_actor::internal::{FeedHistory, actor::yield_once};
 use raft_actor_client::error::ErrorKind;
 use raft_net_http::internal::{BodyHash, LoggedIn, RequestKey, Upload};
 use tokio::{runtime::Handle, sync::oneshot, task::JoinError};
@@ -52,7 +52,8 @@ pub(super) async fn forward(
     let is_head: bool = request.method() == Method::HEAD;
     let payload: Payload = payload.into_inner();
     if !matches!(payload, Payload::None) {
-        let_the_body_arrive().await;
+        // actix-web calls a handler before it decodes the bytes that have arrived with the head.
+        yield_once().await;
     }
     let request: Request = convert_request(&request, payload)
         .map_err(|error| Error::new(ErrorKind::Invalid, format!("cannot read the request: {error}")))?;
@@ -67,19 +68,6 @@ pub(super) async fn forward(
         return Err(Error::new(ErrorKind::Unknown, message));
     };
     Ok(convert_response(response, is_head))
-}
-
-/// actix-web calls a handler before it decodes the bytes that have arrived with the head.
-async fn let_the_body_arrive() {
-    let mut is_first: bool = true;
-    let once = poll_fn(|task| {
-        if !replace(&mut is_first, false) {
-            return Poll::Ready(());
-        }
-        task.waker().wake_by_ref();
-        Poll::Pending
-    });
-    once.await;
 }
 
 async fn respond(
