@@ -92,7 +92,7 @@ create_old_workspace() {
     sed -i 's/^name = "slow"/name = "old-booking"/' "$1/example-app/booking/Cargo.toml"
     cp Cargo.lock "$1"
     ln -s "$PWD"/{Cargo.toml,raft-*} "$1"
-    ln -s "$PWD"/example-app/{Cargo.toml,src,tests} "$1/example-app"
+    ln -s "$PWD"/example-app/{Cargo.toml,counter,src,tests} "$1/example-app"
 }
 
 step_old_programs() {

@@ -61,11 +61,11 @@ step_targets() {
         fail "--workspace adds features to these crates, so cargo builds them twice; enable those features" \
             "in a default member, too"
 
-    cargo tree --locked --package example-app --edges normal,build --prefix none --format '{p} {f}' |
+    cargo tree --locked --edges normal,build --prefix none --format '{p} {f}' |
         sed 's/ (\*)$//' | grep -vxFf "$scratch/default-features" | cut -d' ' -f1 >"$scratch/rebuilt"
     ! resolved_features --package actix-web --package rustls | cut -d' ' -f1 | grep -xFf "$scratch/rebuilt" ||
         fail "the README's two commands give these crates different features, so both compile actix-web or" \
-            "rustls; enable the features of the tests in example-app, too"
+            "rustls; enable the features of the tests in a normal dependency, too"
 
     local elsewhere=("${separate_workspaces[@]/%\/Cargo.toml}")
     local build=(cargo test --locked --no-run --message-format json-render-diagnostics)

@@ -22,7 +22,7 @@ macro_rules! programs {
 }
 
 programs! {
-    counter: "examples/counter.rs",
+    counter: "../example-app/counter/src/main.rs",
     bank: "examples/bank.rs",
     bank_axum: "examples/bank_axum.rs",
     bank_clients: "examples/bank_clients.rs",

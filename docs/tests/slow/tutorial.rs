@@ -19,14 +19,20 @@ fn read(path: &str) -> String {
 /// `.ci/run packages` sets `README_PROGRAM` to a build from outside the workspace.
 #[test]
 fn the_program_of_the_readme_has_30_lines_with_snapshots_and_the_dashboard() {
-    assert!(read("docs/examples/counter.rs").lines().count() <= 30);
+    assert!(read("example-app/counter/src/main.rs").lines().count() <= 30);
     let counter = std::env::var("README_PROGRAM").unwrap_or(program("counter").to_owned());
     // `raftctl dev` takes snapshots, too, so their number varies.
-    let more = "$ raftctl snapshot >taken && ls data/node1/snapshots | grep -om1 snap\nsnap\n\
+    let more = "$ raftctl backup save counter.backup\nsaved counter.backup: the state of cluster 1 [..]\n\
+                $ raftctl snapshot >taken && ls data/node1/snapshots | grep -om1 snap\nsnap\n\
                 $ curl -s localhost:7003/raft/ | grep -c '<html'\n1\n\
                 $ curl -s -o refusal -w '%{http_code}\\n' --json 1 localhost:7001/raft/v1/write\n403\n\
                 $ grep -o 'node 2 is ready' data/node2/log.txt\nnode 2 is ready\n";
     check_session(&counter, &(session_of(&read("README.md")) + more));
+}
+
+#[test]
+fn the_counter_adds_on_every_node() {
+    check_session(program("counter"), &session_of(&read("docs/src/start.md")));
 }
 
 /// `.ci/run newest_dependencies` also sets `README_RAFTCTL`.
@@ -223,6 +229,6 @@ fn the_replay_of_chapter_9_finds_both_bugs() {
 }
 
 #[test]
-fn the_template_starts_as_chapter_10_shows() {
-    check_session(env!("CARGO_BIN_EXE_template"), &session_of(&read("docs/src/tutorial/template.md")));
+fn the_template_starts_as_its_guide_shows() {
+    check_session(env!("CARGO_BIN_EXE_template"), &session_of(&read("docs/src/guides/database.md")));
 }
