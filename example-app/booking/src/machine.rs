@@ -17,7 +17,6 @@ use raft_service::{
 use serde::{Deserialize, Serialize};
 
 store::tables! {
-    // ANCHOR: tables
     const BOOKINGS: Table<u64, Row> = Table::new("bookings").correctable();
     /// The room, the start and the end.
     const BY_ROOM: Index<u64, Row, (String, u64, u64)> = BOOKINGS
@@ -31,7 +30,6 @@ store::tables! {
     const IDS: Sequence<String> = Sequence::in_row("counters", || "booking".to_owned());
     const CHANGES: FeedTable<Change> = FeedTable::new("changes", 10_000);
     const WEBHOOK: OutboxTable<Event> = OutboxTable::named("webhook", 100_000);
-    // ANCHOR_END: tables
 
     // Version 1 has kept its indexes by hand. A new service needs none of these tables, and no `since`.
     // ANCHOR: dropped
@@ -119,12 +117,10 @@ pub(crate) struct Page {
 pub(crate) struct Rooms;
 
 impl Store for Rooms {
-    // ANCHOR: store
     type Command = Command;
     type Output = Output;
     const TABLES: &[&dyn AnyTable] = TABLES;
     const VERSION: u32 = 3;
-    // ANCHOR_END: store
 
     fn apply(tables: &mut Transaction, at: Position, command: Command) -> StoreResult<Output> {
         match command {
@@ -147,7 +143,6 @@ impl Store for Rooms {
         matches!(output, Err(Refusal::TryLater | Refusal::NotReady))
     }
 
-    // ANCHOR: deadlines
     fn next_deadline(tables: &View) -> StoreResult<Option<ClusterTime>> {
         let Ok(unpaid) = tables.index(BY_DEADLINE)? else { return Ok(None) };
         unpaid.keys()?.next().transpose()
@@ -158,7 +153,6 @@ impl Store for Rooms {
         let due = unpaid.range(..=at.time).page(None, EXPIRIES_MAX)?;
         due.rows.iter().try_for_each(|(id, row)| remove(tables, at, *id, row))
     }
-    // ANCHOR_END: deadlines
 }
 
 fn hold(tables: &mut Transaction, at: Position, customer: String, wanted: NewBooking) -> StoreResult<Output> {
@@ -169,7 +163,6 @@ fn hold(tables: &mut Transaction, at: Position, customer: String, wanted: NewBoo
         Ok(spans) if !spans.is_empty() => return Ok(Err(Refusal::Taken)),
         Ok(_) => {}
     }
-    // ANCHOR: hold
     let mut id = tables.next_id(IDS)?;
     // An operator may have added a row with this key.
     while tables.get(BOOKINGS, &id)?.is_some() {
@@ -179,19 +172,16 @@ fn hold(tables: &mut Transaction, at: Position, customer: String, wanted: NewBoo
     let row = Row { booking, expires: Some(at.time.after(Duration::from_secs(hold_seconds))) };
     tables.insert(BOOKINGS, &id, &row)?;
     tables.publish(CHANGES, at, &Change { room, from, to, busy: true })?;
-    // ANCHOR_END: hold
     Ok(Ok(row.booking))
 }
 
 fn pay(tables: &mut Transaction, at: Position, id: u64, mut row: Row) -> StoreResult<Output> {
     if row.expires.take().is_some() {
         row.booking.paid = true;
-        // ANCHOR: enqueue
         // The event comes first, so that a full outbox leaves the tables unchanged.
         if tables.enqueue(WEBHOOK, at, &Event::Confirmed(row.booking.clone()))?.is_err() {
             return Ok(Err(Refusal::TryLater));
         }
-        // ANCHOR_END: enqueue
         tables.insert(BOOKINGS, &id, &row)?;
     }
     Ok(Ok(row.booking))
@@ -240,10 +230,8 @@ pub(crate) fn bookings_of(
     after: Option<Cursor>,
     limit: usize,
 ) -> Result<Page, Error> {
-    // ANCHOR: page
     let page = tables.index(BY_CUSTOMER)??.prefix(customer).page(after, limit)?;
     Ok(Page { items: page.rows.into_iter().map(|(_, row)| row.booking).collect(), next: page.next })
-    // ANCHOR_END: page
 }
 
 pub(crate) fn last_change(tables: &View) -> StoreResult<u64> {

@@ -11,7 +11,10 @@ use std::process::ExitCode;
 
 use raft_service::{store, tokio};
 
-use crate::{machine::Rooms, webhook::Webhook};
+use crate::{
+    machine::{Event, Rooms},
+    webhook::Webhook,
+};
 
 /// A request makes many small allocations on several threads, so a fast allocator matters.
 #[global_allocator]
@@ -19,7 +22,6 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    // ANCHOR: main
     let own = [login::SETTINGS, Webhook::SETTINGS].concat();
     let builder = store::builder::<Rooms>().default_setting("http_workers", "auto");
     let (builder, (login, webhook)) = builder.read_settings(&own, |it| (login::read(it), Webhook::read(it)));
@@ -28,5 +30,4 @@ async fn main() -> ExitCode {
         webhook.clone().send(event)
     });
     routes::serve(raft, login).await
-    // ANCHOR_END: main
 }

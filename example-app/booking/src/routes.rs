@@ -139,8 +139,6 @@ async fn events(
     after: LastEventId,
 ) -> Result<EventStream, Error> {
     check_room(&room)?;
-    // ANCHOR: follow
     let select = move |event: FeedEvent<Change>| (event.value.room == room).then_some(event.value);
     Ok(EventStream::new(raft.follow(after.number()).await, select))
-    // ANCHOR_END: follow
 }

@@ -1,7 +1,7 @@
 //! Tests the API on real processes.
 
 mod changeover;
-mod guide;
+mod readme;
 
 use std::{io::Write, net::TcpStream, process::Command, time::Duration};
 

@@ -1,189 +1,69 @@
-//! The replicated state. Every node applies the same commands in the same order.
-//!
-//! Replace the seats with your data. The other files need each `pub(crate)` name, and the outbox `webhook`.
+//! The tables and their rules. Every node applies the same commands in the same order.
 
 #[cfg(test)]
 mod simulation;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::time::Duration;
 
 use raft_service::{
-    ClusterTime, Error, ErrorKind, FeedView, NamedOutbox, Outbox, Position, Queries, StateMachine, outbox,
+    ClusterTime, Position,
+    store::{
+        self, AnyTable, FeedTable, Index, OutboxTable, Sequence, Store, StoreQueries, StoreResult, Table,
+        Transaction, View,
+    },
 };
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::api::{Answer, Command, Event, Output, Query, UserCommand, UserQuery};
+
+// ANCHOR: tables
+store::tables! {
+    const SEATS: Table<String, Seat> = Table::new("seats").correctable();
+    const BY_USER: Index<String, Seat, String> = SEATS.index("by_user", |_, seat| seat.user.clone());
+    const BY_DEADLINE: Index<String, Seat, ClusterTime> =
+        SEATS.partial_index("by_deadline", |_, seat| seat.ticket.is_none().then_some(seat.expires));
+    const TOTALS: Table<String, u64> = Table::new("totals").correctable();
+    const TICKETS: Sequence = Sequence::new("tickets");
+    const EVENTS: FeedTable<Event> = FeedTable::new("events", 10_000);
+    const WEBHOOK: OutboxTable<Event> = OutboxTable::named("webhook", 100_000);
+}
+// ANCHOR_END: tables
+
 /// How many holds one call of `fire` ends. Commands wait for it.
-const EXPIRIES_MAX: usize = 1000;
+const EXPIRIES_MAX: usize = 250;
 
-/// Two minutes of 500 sales per second. Snapshots contain this number, and as many of the latest events.
-const EVENTS_MAX: usize = 60_000;
-
-/// A snapshot is this struct, serialized.
-#[derive(PartialEq, Serialize, Deserialize)]
-pub(crate) struct State {
-    seats: BTreeMap<String, Reservation>,
-    /// The end and the seat of each hold that has no ticket yet.
-    deadlines: BTreeSet<(ClusterTime, String)>,
-    tickets: u64,
-    last_ticket: u64,
-    events: Outbox<Event>,
-}
-
-impl Default for State {
-    fn default() -> State {
-        State {
-            seats: BTreeMap::new(),
-            deadlines: BTreeSet::new(),
-            tickets: 0,
-            last_ticket: 0,
-            events: Outbox::new(EVENTS_MAX),
-        }
-    }
-}
+const PAGE_ROWS: usize = 100;
 
 #[derive(PartialEq, Serialize, Deserialize)]
-struct Reservation {
+struct Seat {
     user: String,
     expires: ClusterTime,
     ticket: Option<u64>,
 }
 
-impl Reservation {
+impl Seat {
     /// If many holds end together, `fire` has not removed all of them before the next command.
-    fn is_valid(&self, now: ClusterTime) -> bool {
+    fn is_taken(&self, now: ClusterTime) -> bool {
         self.ticket.is_some() || self.expires > now
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(tag = "type", rename_all = "snake_case")]
-pub(crate) enum Command {
-    Hold { seat: String, seconds: u64 },
-    Confirm { seat: String },
-}
+pub(crate) struct App;
 
-#[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(tag = "type", rename_all = "snake_case")]
-pub(crate) enum Output {
-    Held,
-    Sold { ticket: u64 },
-    Taken,
-    NotHeld,
-    TryLater,
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(tag = "type", rename_all = "snake_case")]
-pub(crate) enum Query {
-    Seat { seat: String },
-    Sales,
-}
-
-#[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(tag = "type", rename_all = "snake_case")]
-pub(crate) enum Answer {
-    Free,
-    Taken,
-    Yours { ticket: Option<u64> },
-    Sales { tickets: u64 },
-}
-
-/// A command in the log. Clients send only the inner one, so they can't name another user.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct UserCommand {
-    user: String,
-    command: Command,
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct UserQuery {
-    user: String,
-    query: Query,
-}
-
-/// The body of a request to the webhook, and a message of the feed.
-#[derive(PartialEq, Serialize, Deserialize)]
-#[serde(tag = "type", rename_all = "snake_case")]
-pub(crate) enum Event {
-    Sold { ticket: u64, seat: String, user: String },
-}
-
-/// Runs before a command enters the log. A rule that depends on the state belongs in `apply`.
-pub(crate) fn command_of(user: String, command: Command) -> Result<UserCommand, Error> {
-    let problem = match &command {
-        Command::Hold { seconds: 3601.., .. } => "a hold lasts at most an hour",
-        Command::Hold { seat, .. } | Command::Confirm { seat } if !(1..=16).contains(&seat.len()) => {
-            "the name of a seat has 1 to 16 bytes"
-        }
-        _ => return Ok(UserCommand { user, command }),
-    };
-    Err(Error::new(ErrorKind::Invalid, problem))
-}
-
-pub(crate) fn query_of(user: String, query: Query) -> Result<UserQuery, Error> {
-    match query {
-        Query::Sales if user != "admin" => Err(Error::new(ErrorKind::Forbidden, "only admin sees the sales")),
-        Query::Sales | Query::Seat { .. } => Ok(UserQuery { user, query }),
-    }
-}
-
-/// Returns what a user may see of an event in the feed.
-pub(crate) fn event_for(user: &str, event: Event) -> Option<Event> {
-    let Event::Sold { user: buyer, .. } = &event;
-    (buyer == user).then_some(event)
-}
-
-impl State {
-    fn hold(&mut self, at: Position, user: String, seat: String, seconds: u64) -> Output {
-        if let Some(old) = self.seats.get(&seat) {
-            if old.is_valid(at.time) {
-                return Output::Taken;
-            }
-            // The old deadline would end the new reservation.
-            self.deadlines.remove(&(old.expires, seat.clone()));
-        }
-        let expires = at.time.after(Duration::from_secs(seconds));
-        self.deadlines.insert((expires, seat.clone()));
-        self.seats.insert(seat, Reservation { user, expires, ticket: None });
-        Output::Held
-    }
-
-    fn confirm(&mut self, at: Position, user: String, seat: String) -> Output {
-        let Some(held) = self.seats.get_mut(&seat).filter(|it| it.user == user && it.is_valid(at.time))
-        else {
-            return Output::NotHeld;
-        };
-        if let Some(ticket) = held.ticket {
-            return Output::Sold { ticket };
-        }
-        let ticket = self.last_ticket + 1;
-        // The push comes first, so that a full outbox leaves the state unchanged.
-        if self.events.push(at, Event::Sold { ticket, seat: seat.clone(), user }).is_err() {
-            return Output::TryLater;
-        }
-        (self.tickets, self.last_ticket) = (self.tickets + 1, ticket);
-        held.ticket = Some(ticket);
-        self.deadlines.remove(&(held.expires, seat));
-        Output::Sold { ticket }
-    }
-}
-
-impl StateMachine for State {
+impl Store for App {
     type Command = UserCommand;
     type Output = Output;
-    const OUTBOXES: &[NamedOutbox<Self>] = &[outbox!("webhook" => events)];
+    const TABLES: &[&dyn AnyTable] = TABLES;
 
-    // The result must be the same on every node, so use `at.time` instead of a clock.
-    fn apply(&mut self, at: Position, UserCommand { user, command }: UserCommand) -> Output {
-        match command {
-            Command::Hold { seat, seconds } => self.hold(at, user, seat, seconds),
-            Command::Confirm { seat } => self.confirm(at, user, seat),
+    /// Once a cluster has data, raise this for each changed rule, table or index.
+    const VERSION: u32 = 1;
+
+    fn apply(tables: &mut Transaction, at: Position, request: UserCommand) -> StoreResult<Output> {
+        match request.command {
+            Command::Hold { seat, seconds } => hold(tables, at, request.user, seat, seconds),
+            Command::Confirm { seat } => confirm(tables, at, request.user, seat),
         }
     }
 
@@ -192,40 +72,82 @@ impl StateMachine for State {
         *output == Output::TryLater
     }
 
-    fn change_feed(&self) -> Option<FeedView<'_>> {
-        Some(self.events.view())
+    // ANCHOR: deadlines
+    fn next_deadline(tables: &View) -> StoreResult<Option<ClusterTime>> {
+        let Ok(holds) = tables.index(BY_DEADLINE)? else { return Ok(None) };
+        holds.keys()?.next().transpose()
     }
 
-    // A restore forgets the latest sales, but their buyers and the webhook have seen those numbers.
-    fn raise_counters(&mut self, floor: u64) {
-        self.last_ticket = self.last_ticket.max(floor);
+    fn fire(tables: &mut Transaction, at: Position) -> StoreResult<()> {
+        let Ok(holds) = tables.index(BY_DEADLINE)? else { return Ok(()) };
+        let due = holds.range(..=at.time).page(None, EXPIRIES_MAX)?;
+        due.rows.iter().try_for_each(|(name, _)| tables.remove(SEATS, name).map(drop))
     }
-
-    fn next_deadline(&self) -> Option<ClusterTime> {
-        self.deadlines.first().map(|(end, _)| *end)
-    }
-
-    // Once a cluster has data, change this only behind `at.version`, like `apply`.
-    fn fire(&mut self, at: Position) {
-        let not_due = (at.time.after(Duration::from_millis(1)), String::new());
-        for (_, seat) in self.deadlines.extract_if(..not_due, |_| true).take(EXPIRIES_MAX) {
-            self.seats.remove(&seat);
-        }
-    }
+    // ANCHOR_END: deadlines
 }
 
-impl Queries for State {
+// The result must be the same on every node, so use `at.time` instead of a clock.
+fn hold(
+    tables: &mut Transaction,
+    at: Position,
+    user: String,
+    name: String,
+    seconds: u64,
+) -> StoreResult<Output> {
+    if tables.get(SEATS, &name)?.is_some_and(|seat| seat.is_taken(at.time)) {
+        return Ok(Output::Taken);
+    }
+    let expires = at.time.after(Duration::from_secs(seconds));
+    tables.insert(SEATS, &name, &Seat { user, expires, ticket: None })?;
+    Ok(Output::Held)
+}
+
+// ANCHOR: confirm
+fn confirm(tables: &mut Transaction, at: Position, user: String, name: String) -> StoreResult<Output> {
+    let Some(seat) = tables.get(SEATS, &name)?.filter(|it| it.user == user && it.is_taken(at.time)) else {
+        return Ok(Output::NotHeld);
+    };
+    if let Some(ticket) = seat.ticket {
+        return Ok(Output::Sold { ticket });
+    }
+    let ticket = tables.next_id(TICKETS)?;
+    let event = Event::Sold { ticket, seat: name.clone(), user };
+    // The event comes before the rows, so a full outbox only skips a number.
+    if tables.enqueue(WEBHOOK, at, &event)?.is_err() {
+        return Ok(Output::TryLater);
+    }
+    tables.publish(EVENTS, at, &event)?;
+    tables.insert(SEATS, &name, &Seat { ticket: Some(ticket), ..seat })?;
+    let sold = tickets_sold(tables)?;
+    tables.insert(TOTALS, "tickets", &(sold + 1))?;
+    Ok(Output::Sold { ticket })
+}
+// ANCHOR_END: confirm
+
+fn tickets_sold(tables: &View) -> StoreResult<u64> {
+    Ok(tables.get(TOTALS, "tickets")?.unwrap_or(0))
+}
+
+impl StoreQueries for App {
     type Query = UserQuery;
     type Answer = Answer;
 
-    fn answer(&self, UserQuery { user, query }: UserQuery) -> Answer {
-        match query {
-            Query::Seat { seat } => match self.seats.get(&seat) {
-                Some(held) if held.user == user => Answer::Yours { ticket: held.ticket },
+    fn answer(tables: &View, now: ClusterTime, UserQuery { user, query }: UserQuery) -> StoreResult<Answer> {
+        Ok(match query {
+            Query::Seat { seat } => match tables.get(SEATS, &seat)?.filter(|it| it.is_taken(now)) {
+                Some(seat) if seat.user == user => Answer::Yours { ticket: seat.ticket },
                 Some(_) => Answer::Taken,
                 None => Answer::Free,
             },
-            Query::Sales => Answer::Sales { tickets: self.tickets },
-        }
+            // ANCHOR: page
+            Query::Mine { after } => {
+                let Ok(by_user) = tables.index(BY_USER)? else { return Ok(Answer::TryLater) };
+                let page = by_user.prefix(&user).page(after, PAGE_ROWS)?;
+                let rows = page.rows.into_iter().filter(|(_, seat)| seat.is_taken(now));
+                Answer::Mine { seats: rows.map(|(name, _)| name).collect(), next: page.next }
+            }
+            // ANCHOR_END: page
+            Query::Sales => Answer::Sales { tickets: tickets_sold(tables)? },
+        })
     }
 }

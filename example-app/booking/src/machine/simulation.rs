@@ -51,7 +51,5 @@ impl Workload for Customers {
 
 #[test]
 fn no_room_is_booked_twice() {
-    // ANCHOR: simulation
     store::simulation(Customers).check(1..=seeds(3));
-    // ANCHOR_END: simulation
 }

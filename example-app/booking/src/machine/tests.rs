@@ -42,7 +42,6 @@ fn bookings_may_touch_but_not_overlap() {
     assert_eq!(spans, [Span { from: 10, to: 20 }, Span { from: 20, to: 25 }]);
 }
 
-// ANCHOR: unit
 #[test]
 fn a_hold_ends_at_its_deadline() -> StoreResult<()> {
     let mut store = Standalone::<Rooms>::new();
@@ -53,7 +52,6 @@ fn a_hold_ends_at_its_deadline() -> StoreResult<()> {
     assert!(store.view().get(BOOKINGS, &1)?.is_none());
     Ok(())
 }
-// ANCHOR_END: unit
 
 #[test]
 fn only_its_customer_pays_or_cancels_a_booking() {

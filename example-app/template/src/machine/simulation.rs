@@ -1,58 +1,44 @@
-//! Runs the state machine through crashes, partitions and disk faults, in virtual time.
+//! Runs the store through crashes, partitions and disk faults, in virtual time.
 
-use raft_actor_testkit::{
-    Chance, Operation, Simulation, Workload, seeds,
-    simulation::{Call, Outcome},
-};
-use raft_service::{Queries, SerdeMachine};
+use raft_actor_testkit::{Chance, Operation, Workload, seeds};
+use raft_service::store::{self, Standalone};
 
-use super::{Answer, Command, Query, State, UserCommand, UserQuery};
+use super::{App, SEATS, tickets_sold};
+use crate::api::{Command, UserCommand};
 
-/// Each ticket has a seat of its own.
-fn check_invariant(state: &State) -> Result<(), String> {
-    let sold = state.seats.values().filter(|held| held.ticket.is_some()).count();
-    if state.tickets != sold as u64 {
-        return Err(format!("a ticket has lost its seat: {} issued, {sold} with a seat", state.tickets));
-    }
-    Ok(())
-}
-
+// ANCHOR: workload
 struct Customers;
 
 impl Workload for Customers {
-    type Machine = SerdeMachine<State>;
-    type Query = UserQuery;
-    type Answer = Result<Answer, String>;
+    type Machine = Standalone<App>;
+    type Query = ();
+    type Answer = u64;
 
-    fn machine(&self) -> SerdeMachine<State> {
-        SerdeMachine::new(State::default())
+    fn machine(&self) -> Standalone<App> {
+        Standalone::new()
     }
 
-    fn next(&self, client: u64, number: u64, chance: &mut Chance) -> Operation<UserCommand, UserQuery> {
+    fn next(&self, client: u64, number: u64, chance: &mut Chance) -> Operation<UserCommand, ()> {
         // All clients compete for the same seats, and spend four operations on each.
-        let (user, seat) = (format!("user{client}"), format!("A{}", number / 4));
+        let seat = format!("A{}", number / 4);
         let command = match chance.below(3) {
             0 => Command::Hold { seat, seconds: chance.below(3) },
             1 => Command::Confirm { seat },
-            _ => return Operation::Read(UserQuery { user, query: Query::Seat { seat } }),
+            _ => return Operation::Read(()),
         };
-        Operation::Write(UserCommand { user, command })
+        Operation::Write(UserCommand { user: format!("user{client}"), command })
     }
 
-    fn read(state: &SerdeMachine<State>, query: &UserQuery) -> Result<Answer, String> {
-        check_invariant(state)?;
-        Ok(state.answer(query.clone()))
-    }
-
-    fn check(&self, calls: &[Call<Self>]) -> Result<(), String> {
-        calls.iter().try_for_each(|call| match &call.outcome {
-            Outcome::Read(Err(violation)) => Err(violation.clone()),
-            _ => Ok(()),
-        })
+    fn read(store: &Standalone<App>, (): &()) -> u64 {
+        let tables = store.view();
+        let sold = tables.scan(SEATS).rows().unwrap().filter_map(|row| row.unwrap().1.ticket).count() as u64;
+        assert_eq!(sold, tickets_sold(&tables).unwrap(), "a ticket has lost its seat");
+        sold
     }
 }
 
 #[test]
 fn no_seat_is_sold_twice() {
-    Simulation::new(Customers).check(1..=seeds(3));
+    store::simulation(Customers).check(1..=seeds(3));
 }
+// ANCHOR_END: workload

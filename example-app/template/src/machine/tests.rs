@@ -1,12 +1,33 @@
-//! Tests the API on three real nodes, and the rules during a backlog of deadlines.
+//! Tests the API on three real nodes, and the rules on a store without a node.
 
 use raft_service::{
-    Client, ClusterTime, ConnectOptions, Interface, Position, Service, StateMachine, connect,
-    testing::Cluster, tokio,
+    Client, ClusterTime, ConnectOptions, Interface, StateMachine, connect,
+    store::{self, Standalone, StoreQueries},
+    testing::Cluster,
+    tokio,
 };
 
-use super::{Answer, Command, EXPIRIES_MAX, Output, Query, State, UserCommand};
-use crate::{login, serve};
+use super::{App, EXPIRIES_MAX, PAGE_ROWS, SEATS};
+use crate::{
+    api::{Answer, Command, Output, Query, UserCommand, UserQuery},
+    login, serve,
+};
+
+fn hold(seat: &str, seconds: u64) -> Command {
+    Command::Hold { seat: seat.into(), seconds }
+}
+
+fn confirm(seat: &str) -> Command {
+    Command::Confirm { seat: seat.into() }
+}
+
+fn apply(store: &mut Standalone<App>, seconds: u64, user: &str, command: Command) -> Output {
+    store.apply_at(ClusterTime(seconds * 1000), UserCommand { user: user.into(), command }).unwrap()
+}
+
+fn ask(store: &Standalone<App>, user: &str, query: Query) -> Answer {
+    App::answer(&store.view(), ClusterTime(0), UserQuery { user: user.into(), query }).unwrap()
+}
 
 async fn log_in(
     addresses: &[String],
@@ -20,58 +41,63 @@ async fn log_in(
 #[tokio::test]
 async fn a_hold_belongs_to_its_user_and_survives_the_loss_of_the_leader() {
     let mut cluster = Cluster::start(async |settings| {
-        let raft = Service::builder(State::default()).settings(settings).start().await?;
+        let raft = store::builder::<App>().settings(settings).start().await?;
         let users = ["ada", "bob"].map(|user| (user.to_owned(), format!("{user}-token")));
         tokio::spawn(serve(raft.clone(), login::with_tokens(users.into())));
         Ok(raft)
     });
     let (leader, addresses) = (cluster.leader().await, [1, 2, 3].map(|node| cluster.address(node)));
     let (ada, bob) = (log_in(&addresses, "ada-token").await, log_in(&addresses, "bob-token").await);
-    assert_eq!(ada.write(Command::Hold { seat: "A1".into(), seconds: 600 }).await, Ok(Output::Held));
+    assert_eq!(ada.write(hold("A1", 600)).await, Ok(Output::Held));
 
     cluster.kill(leader);
-    let confirm = Command::Confirm { seat: "A1".into() };
-    assert_eq!(bob.write(confirm.clone()).await, Ok(Output::NotHeld));
-    assert_eq!(ada.write(confirm).await, Ok(Output::Sold { ticket: 1 }));
+    assert_eq!(bob.write(confirm("A1")).await, Ok(Output::NotHeld));
+    assert_eq!(ada.write(confirm("A1")).await, Ok(Output::Sold { ticket: 1 }));
     assert_eq!(bob.query(Query::Seat { seat: "A1".into() }).await, Ok(Answer::Taken));
 }
 
 #[test]
+fn a_user_pages_through_only_their_own_seats() {
+    let mut store = Standalone::new();
+    for number in 0..PAGE_ROWS {
+        apply(&mut store, 0, "ada", hold(&format!("A{number}"), 60));
+    }
+    apply(&mut store, 0, "ada", hold("B1", 60));
+    apply(&mut store, 0, "adam", hold("B2", 60));
+
+    let Answer::Mine { seats, next } = ask(&store, "ada", Query::Mine { after: None }) else { panic!() };
+    assert_eq!(seats.len(), PAGE_ROWS);
+    let last = ask(&store, "ada", Query::Mine { after: next });
+    assert_eq!(last, Answer::Mine { seats: vec!["B1".into()], next: None });
+}
+
+#[test]
 fn a_backlog_of_expired_holds_sells_no_seat_twice() {
-    let at = |seconds: u64| Position::default().with_time(ClusterTime(seconds * 1000));
-    let hold = |seat: &str, seconds| Command::Hold { seat: seat.into(), seconds };
-    let confirm = |seat: &str| Command::Confirm { seat: seat.into() };
-    let by = |user: &str, command| UserCommand { user: user.into(), command };
-    let mut state = State::default();
-    for number in 0..EXPIRIES_MAX {
-        state.apply(at(0), by("ada", hold(&format!("A{number}"), 1)));
+    let mut store = Standalone::new();
+    for number in 0..3 * EXPIRIES_MAX {
+        apply(&mut store, 0, "ada", hold(&format!("A{number}"), 1));
     }
     for command in [hold("B1", 2), hold("B2", 2), confirm("B2")] {
-        state.apply(at(0), by("ada", command));
+        apply(&mut store, 0, "ada", command);
     }
 
-    state.fire(at(2));
-    assert_eq!(state.seats.len(), 2, "B1 has expired, and waits for the next call");
-    assert_eq!(state.apply(at(2), by("ada", confirm("B1"))), Output::NotHeld);
-    assert_eq!(state.apply(at(2), by("bob", hold("B1", 60))), Output::Held);
-    assert_eq!(state.apply(at(2), by("bob", confirm("B1"))), Output::Sold { ticket: 2 });
-
-    state.fire(at(100));
+    assert_eq!(apply(&mut store, 2, "ada", confirm("B1")), Output::NotHeld);
+    assert!(store.view().get(SEATS, "B1").unwrap().is_some(), "B1 has expired, and waits for `fire`");
+    assert_eq!(apply(&mut store, 2, "bob", hold("B1", 60)), Output::Held);
+    assert_eq!(apply(&mut store, 2, "bob", confirm("B1")), Output::Sold { ticket: 2 });
     for seat in ["B1", "B2"] {
-        assert_eq!(state.apply(at(100), by("eve", hold(seat, 60))), Output::Taken);
+        assert_eq!(apply(&mut store, 100, "eve", hold(seat, 60)), Output::Taken);
     }
+    assert_eq!(store.view().scan(SEATS).keys().unwrap().count(), 2);
 }
 
 #[test]
 fn a_restore_reuses_no_ticket() {
-    let mut state = State::default();
-    let mut sell = |seat: &str, floor| {
-        state.raise_counters(floor);
-        let commands =
-            [Command::Hold { seat: seat.into(), seconds: 9 }, Command::Confirm { seat: seat.into() }];
-        commands.map(|command| state.apply(Position::default(), UserCommand { user: "ada".into(), command }))
-    };
-    assert_eq!(sell("A1", 0), [Output::Held, Output::Sold { ticket: 1 }]);
-    assert_eq!(sell("A2", 5000), [Output::Held, Output::Sold { ticket: 5001 }]);
-    assert_eq!(state.tickets, 2);
+    let mut store = Standalone::new();
+    for (seat, floor, ticket) in [("A1", 0, 1), ("A2", 5000, 5001)] {
+        store.raise_counters(floor);
+        apply(&mut store, 0, "ada", hold(seat, 9));
+        assert_eq!(apply(&mut store, 0, "ada", confirm(seat)), Output::Sold { ticket });
+    }
+    assert_eq!(ask(&store, "admin", Query::Sales), Answer::Sales { tickets: 2 });
 }

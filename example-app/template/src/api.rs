@@ -1,0 +1,100 @@
+//! What clients send and receive, and the checks that need no table.
+
+use raft_service::{Error, ErrorKind, store::Cursor};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub(crate) enum Command {
+    Hold { seat: String, seconds: u64 },
+    Confirm { seat: String },
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub(crate) enum Output {
+    Held,
+    Sold { ticket: u64 },
+    Taken,
+    NotHeld,
+    TryLater,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub(crate) enum Query {
+    Seat {
+        seat: String,
+    },
+    Mine {
+        #[schemars(with = "Option<String>")]
+        after: Option<Cursor>,
+    },
+    Sales,
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub(crate) enum Answer {
+    Free,
+    Taken,
+    Yours {
+        ticket: Option<u64>,
+    },
+    Mine {
+        seats: Vec<String>,
+        /// The value of `after` for the next page, if there is one.
+        #[schemars(with = "Option<String>")]
+        next: Option<Cursor>,
+    },
+    Sales {
+        tickets: u64,
+    },
+    TryLater,
+}
+
+/// The body of a request to the webhook, and a message of the feed.
+#[derive(PartialEq, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub(crate) enum Event {
+    Sold { ticket: u64, seat: String, user: String },
+}
+
+/// A command in the log. Clients send only the inner one, so they can't name another user.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct UserCommand {
+    pub(crate) user: String,
+    pub(crate) command: Command,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct UserQuery {
+    pub(crate) user: String,
+    pub(crate) query: Query,
+}
+
+/// Runs before a command enters the log. A rule that depends on the tables belongs in `apply`.
+pub(crate) fn command_of(user: String, command: Command) -> Result<UserCommand, Error> {
+    let problem = match &command {
+        Command::Hold { seconds: 3601.., .. } => "a hold lasts at most an hour",
+        Command::Hold { seat, .. } | Command::Confirm { seat } if !(1..=16).contains(&seat.len()) => {
+            "the name of a seat has 1 to 16 bytes"
+        }
+        _ => return Ok(UserCommand { user, command }),
+    };
+    Err(Error::new(ErrorKind::Invalid, problem))
+}
+
+pub(crate) fn query_of(user: String, query: Query) -> Result<UserQuery, Error> {
+    match query {
+        Query::Sales if user != "admin" => Err(Error::new(ErrorKind::Forbidden, "only admin sees the sales")),
+        Query::Sales | Query::Seat { .. } | Query::Mine { .. } => Ok(UserQuery { user, query }),
+    }
+}
+
+/// Returns what a user may see of an event in the feed.
+pub(crate) fn event_for(user: &str, event: Event) -> Option<Event> {
+    let Event::Sold { user: buyer, .. } = &event;
+    (buyer == user).then_some(event)
+}
