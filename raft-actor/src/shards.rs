@@ -78,11 +78,29 @@ type Error = Box<dyn std::error::Error + Send + Sync>;
 /// # Contract
 ///
 /// * A routing key depends only on the request, and stays the same in all releases of the application.
-/// * The state lives in memory, and the state machine implements `snapshot` and `restore`. A shard moves as a
-///   snapshot.
+/// * The state lives in memory, and a shard moves as a snapshot. A `ShardedService` takes the snapshots with
+///   [`SerdeMachine`]. Without that wrapper, implement `snapshot` and `restore`.
 ///
 /// Each shard has its own [positions](crate::Position). Their indexes have no gaps, and their time never goes
 /// back, even if the shard moves. Their term is the generation of the shard.
+///
+/// ```
+/// # use raft_actor::{Position, Queries, Sharded, StateMachine};
+/// # #[derive(Default)] struct Counters;
+/// # impl StateMachine for Counters {
+/// #     type Command = String; type Output = (); fn apply(&mut self, _: Position, _: String) {}
+/// # }
+/// # impl Queries for Counters { type Query = String; type Answer = (); fn answer(&self, _: String) {} }
+/// impl Sharded for Counters {
+///     fn command_key(name: &String) -> Option<impl AsRef<[u8]>> {
+///         Some(name)
+///     }
+///
+///     fn query_key(name: &String) -> Option<impl AsRef<[u8]>> {
+///         Some(name)
+///     }
+/// }
+/// ```
 pub trait Sharded: Queries<Command: Clone, Query: Clone> + Default {
     /// Lets `raft-service` export the state.
     #[doc(hidden)]

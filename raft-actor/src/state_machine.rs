@@ -64,6 +64,7 @@ pub use serde_machine::SerdeMachine;
 pub(crate) use tables::{ApplyCorrection, Corrected, Correction, TableInfo};
 
 /// Where an entry is in the log. It is the same on every node, so the result of a command may depend on it.
+/// [`ClusterTime`] has an example.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Position {
@@ -105,12 +106,37 @@ pub type StateMachineError = Box<dyn std::error::Error + Send + Sync>;
 ///
 /// Every node applies the same commands in the same order, so every node has the same state.
 ///
+/// ```
+/// use std::collections::BTreeMap;
+///
+/// use raft_actor::{Position, StateMachine};
+///
+/// #[derive(Default, PartialEq, serde::Serialize, serde::Deserialize)]
+/// struct Words(BTreeMap<String, u64>);
+///
+/// impl StateMachine for Words {
+///     type Command = String;
+///     type Output = u64;
+///
+///     fn apply(&mut self, _: Position, word: String) -> u64 {
+///         let count = self.0.entry(word).or_default();
+///         *count = count.saturating_add(1);
+///         *count
+///     }
+/// }
+///
+/// assert_eq!(Words::default().apply(Position::default(), "raft".into()), 1);
+/// ```
+///
+/// A `Service` of the crate `raft-service` needs no more than this. It wraps the state in [`SerdeMachine`],
+/// which provides the snapshots, the digests and the encoding. A [`Node`](crate::Node) that you compose
+/// yourself needs that wrapper, or your own `snapshot`, `restore` and `check_snapshot`.
+///
 /// # The state lives in memory
 ///
-/// When a node starts, it restores its latest snapshot, if there is one. Then it applies all later commands
-/// in its log. So the state machine that you pass to [`Node::builder`](crate::node::Node::builder) must be in
-/// its initial state. If it kept its state in a database, each restart would apply commands to that database
-/// a second time. For a database, implement [`BatchStateMachine`].
+/// When a node starts, it restores its latest snapshot, and applies all later commands in its log. So pass it
+/// the initial state. If `apply` wrote to a database, each restart would apply commands a second time. For
+/// tables on disk, use `raft_service::store`. For another database, implement [`BatchStateMachine`].
 ///
 /// # Contract
 ///
@@ -121,13 +147,13 @@ pub type StateMachineError = Box<dyn std::error::Error + Send + Sync>;
 /// * It may block, because it runs on a worker thread. But later commands and reads wait for it, so aim for
 ///   microseconds. With [`Config::apply_inline`](crate::Config::apply_inline), it runs on the thread that
 ///   sends heartbeats, and must never block.
-/// * It should never panic. With [`Config::skip_panics`](crate::Config::skip_panics), a panic fails the
-///   command, and pauses the cluster while each node rebuilds its state. Otherwise, it stops every node.
+/// * It should never panic. In a `Service`, a panic fails the command, and pauses the cluster while the
+///   leader rebuilds its state. Without [`skip_panics`](crate::Config::skip_panics), it stops every node.
 /// * If a command can't be carried out, its output says so. There is no other way to report an error.
 /// * The node calls it once for each command, in the order of the log. The first call is for the first
 ///   command in the log, or for the first one after the restored snapshot.
 ///
-/// Snapshots:
+/// Your own snapshots:
 ///
 /// * `snapshot` captures the state at the time of the call. Later commands do not change the snapshot.
 /// * `restore` can read the snapshots of every node.
@@ -141,55 +167,10 @@ pub type StateMachineError = Box<dyn std::error::Error + Send + Sync>;
 ///   compare each deadline with `at.time` itself.
 /// * A running service changes `fire` and `next_deadline` only behind [`Position::version`].
 ///
-/// Encoding and files:
+/// Your own encoding:
 ///
 /// * `decode_command` can read the output of `encode_command` from every node. A new version of the
 ///   application must still decode every command that is in a log.
-///
-/// # Example
-///
-/// This state machine counts how often each word was submitted.
-///
-/// ```
-/// use std::{collections::BTreeMap, io};
-///
-/// use raft_actor::{Position, SnapshotView, StateMachine, StateMachineError};
-///
-/// #[derive(Default)]
-/// struct Words {
-///     counts: BTreeMap<String, u64>,
-/// }
-///
-/// impl StateMachine for Words {
-///     type Command = String;
-///     type Output = u64;
-///
-///     fn apply(&mut self, _: Position, word: String) -> u64 {
-///         let count = self.counts.entry(word).or_default();
-///         *count = count.saturating_add(1);
-///         *count
-///     }
-///
-///     fn snapshot(&self) -> Option<SnapshotView> {
-///         let counts = self.counts.clone();
-///         Some(Box::new(move |writer| Ok(serde_json::to_writer(writer, &counts)?)))
-///     }
-///
-///     fn restore(&mut self, reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
-///         let counts = serde_json::from_reader(reader)?;
-///         *self = Words { counts };
-///         Ok(())
-///     }
-///
-///     fn check_snapshot(reader: &mut dyn io::Read) -> Result<(), StateMachineError> {
-///         Words::default().restore(reader)
-///     }
-/// }
-///
-/// let mut words = Words::default();
-/// assert_eq!(words.apply(Position::default(), "raft".into()), 1);
-/// assert_eq!(words.apply(Position::default(), "raft".into()), 2);
-/// ```
 pub trait StateMachine: Send + 'static {
     /// A command that clients can submit. The node that receives a command from the client encodes it once,
     /// and refuses it unless it decodes to an equal value. See [`Transient`] for a field that may differ.
@@ -204,8 +185,8 @@ pub trait StateMachine: Send + 'static {
         ..MachineInfo::DEFAULT
     };
 
-    /// The encoding of commands, outputs, queries and answers. Default: [`Encoding::Postcard`]. A state
-    /// machine that wraps another one must forward it.
+    /// The encoding of commands, outputs, queries and answers. Default: [`Encoding::Postcard`], but
+    /// [`SerdeMachine`] always uses MessagePack. A state machine that wraps another one must forward it.
     const ENCODING: Encoding = Encoding::Postcard;
 
     /// The outboxes that [`Node::deliver_outbox`](crate::Node::deliver_outbox) delivers, each from the macro
@@ -316,8 +297,8 @@ pub trait StateMachine: Send + 'static {
     /// Returns a function that writes the current state. The function runs on another thread, while the node
     /// continues to apply commands.
     ///
-    /// This method itself must be quick, because commands wait for it. Default: `None`, which means that the
-    /// state machine has no snapshots. In that case, the log is never compacted.
+    /// This method itself must be quick, because commands wait for it. Default: `None`. [`SerdeMachine`]
+    /// then serializes the state. Without that wrapper, there are no snapshots and no log compaction.
     ///
     /// If this method or the function fails or panics, the node keeps its log, reports the reason in
     /// [`Status::snapshot_error`](crate::status::Status::snapshot_error), and retries with backoff.
@@ -375,8 +356,8 @@ pub trait StateMachine: Send + 'static {
         own_snapshots::check_nothing()
     }
 
-    /// Returns a digest of the state, usually `Some(Digest::of(self))`. Default: `None`, which means that the
-    /// replicas are not compared.
+    /// Returns a digest of the state, usually `Some(Digest::of(self))`. Default: `None`. [`SerdeMachine`]
+    /// then computes the digest. Without that wrapper, the replicas are not compared.
     ///
     /// All replicas call this method after the same entry, once per
     /// [`Config::digest_interval`](crate::Config::digest_interval). If their digests differ, the cluster is
@@ -475,45 +456,21 @@ pub trait StateMachine: Send + 'static {
     }
 }
 
-/// Answers the queries of clients in other processes.
-///
-/// Within a process, [`Node::read`](crate::node::Node::read) accepts any closure. A closure can't be sent
-/// over the network, so clients in other processes send a query instead.
-///
-/// # Example
+/// Answers the queries of clients in other processes, which can't send the closure of a read. A `Service`
+/// serves them after `with_queries`, or with a login, after `with_query_requests`.
 ///
 /// ```
-/// use raft_actor::{Position, Queries, StateMachine};
-/// use serde::{Deserialize, Serialize};
-///
-/// #[derive(Default)]
-/// struct Counter(u64);
-///
-/// impl StateMachine for Counter {
-///     type Command = u64;
-///     type Output = u64;
-///
-///     fn apply(&mut self, _: Position, amount: u64) -> u64 {
-///         self.0 = self.0.saturating_add(amount);
-///         self.0
-///     }
-/// }
-///
-/// #[derive(Clone, Serialize, Deserialize)]
-/// enum Query {
-///     Total,
-///     IsAbove(u64),
-/// }
-///
-/// impl Queries for Counter {
-///     type Query = Query;
+/// # use raft_actor::{Position, Queries, StateMachine};
+/// # struct Words(std::collections::BTreeMap<String, u64>);
+/// # impl StateMachine for Words {
+/// #     type Command = (); type Output = (); fn apply(&mut self, _: Position, (): ()) {}
+/// # }
+/// impl Queries for Words {
+///     type Query = String;
 ///     type Answer = u64;
 ///
-///     fn answer(&self, query: Query) -> u64 {
-///         match query {
-///             Query::Total => self.0,
-///             Query::IsAbove(limit) => u64::from(self.0 > limit),
-///         }
+///     fn answer(&self, word: String) -> u64 {
+///         self.0.get(&word).copied().unwrap_or(0)
 ///     }
 /// }
 /// ```

@@ -55,6 +55,16 @@ number! {
 number! {
     /// The time of a cluster: the milliseconds for which it has had a leader. It never goes back, and it is
     /// the same on every node, because the log contains it.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use raft_actor::{ClusterTime, Position};
+    /// // `apply` gets the position from the node. A test sets the time itself.
+    /// let at = Position::default().with_time(ClusterTime(10_000));
+    /// let expires = at.time.after(Duration::from_secs(60));
+    /// assert_eq!(expires, ClusterTime(70_000));
+    /// assert_eq!(expires.since(at.time), Duration::from_secs(60));
+    /// ```
     ClusterTime(u64)
 }
 

@@ -13,8 +13,6 @@ use super::message_pack::{changed, have_same_encoding};
 /// of this type are equal. Mark the field with `#[serde(skip)]`, and rebuild it on demand. The result of a
 /// command must not depend on whether it is filled.
 ///
-/// # Example
-///
 /// ```
 /// use std::sync::OnceLock;
 ///

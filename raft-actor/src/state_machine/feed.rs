@@ -16,19 +16,17 @@ const PAGE_BYTES_MAX: usize = 256 << 10;
 /// The latest events of a state machine, for readers on any node.
 ///
 /// Make it a field of your state, push events in `apply`, and return its [view](Feed::view) from
-/// [`StateMachine::change_feed`](super::StateMachine::change_feed). Then
+/// [`StateMachine::change_feed`](super::StateMachine::change_feed). Then `Service::follow` or
 /// [`Node::follow`](crate::Node::follow) reads it. Snapshots and backups contain it like any other field.
 ///
 /// Each event has a number, which is the same on every node. Numbers increase, but are not consecutive: an
 /// event gets the log index of its entry, or else the next free number. So a cluster that starts from a
 /// backup repeats no number.
 ///
-/// # Example
-///
 /// ```
 /// use raft_actor::{Feed, FeedView, Position, StateMachine};
 ///
-/// #[derive(Default)]
+/// #[derive(Default, PartialEq, serde::Serialize, serde::Deserialize)]
 /// struct Counter {
 ///     total: u64,
 ///     totals: Feed<u64>,
@@ -124,6 +122,9 @@ impl<E> Default for Feed<E> {
 /// A [`Feed`] that keeps each event until [`Node::deliver_outbox`](crate::Node::deliver_outbox) or
 /// [`Node::deliver`](crate::Node::deliver) has delivered it. Readers can follow it like any feed.
 // The snapshots of applications contain the names and the order of these fields.
+/// A [`Feed`] that keeps each event until `Service::deliver_outbox` or
+/// [`Node::deliver_outbox`](crate::Node::deliver_outbox) has delivered it. Readers can follow it like any
+/// feed. [`outbox!`](crate::outbox) gives it a name, and has an example.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Outbox<E> {
     feed: Feed<E>,

@@ -72,7 +72,7 @@ pub const fn outbox_name(name: &'static str) -> &'static str {
 /// ```
 /// use raft_actor::{NamedOutbox, Outbox, Position, StateMachine, outbox};
 ///
-/// #[derive(Default)]
+/// #[derive(Default, PartialEq, serde::Serialize, serde::Deserialize)]
 /// struct Shop {
 ///     mails: Outbox<String>,
 ///     charges: Outbox<u64>,

@@ -31,8 +31,6 @@ use crate::{entry::SnapshotView, types::ClusterTime};
 /// You can wrap the state machine of a cluster that has data. The wrapper reads the earlier commands with
 /// your [`StateMachine::decode_command`], and the earlier snapshots with your `restore`.
 ///
-/// # Example
-///
 /// ```
 /// use std::collections::BTreeMap;
 ///

@@ -18,7 +18,8 @@ use crate::{
     types::{ClusterTime, Time},
 };
 
-/// How recent the data of a [`Node::read_with`](crate::node::Node::read_with) must be.
+/// How recent the data of a [`Node::read_with`](crate::node::Node::read_with) or a `Service::read_with` must
+/// be. The page of `raft_service::Service` has an example.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub enum Consistency {
     /// The state includes every write that succeeded before the read began.
