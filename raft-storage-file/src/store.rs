@@ -74,6 +74,26 @@ pub type StoreResult<T> = Result<T, StoreError>;
 ///
 /// The contract of [`StateMachine`](raft_actor::StateMachine) applies. The functions have no `self`, because
 /// the tables are the whole state.
+///
+/// ```
+/// # mod raft_service { pub use {raft_actor::*, raft_storage_file::store}; }
+/// use raft_service::Position;
+/// use raft_service::store::{self, AnyTable, Store, StoreResult, Table, Transaction};
+///
+/// store::tables! { const MAP: Table<String, String> = Table::new("map"); }
+///
+/// struct Map;
+///
+/// impl Store for Map {
+///     type Command = (String, String);
+///     type Output = ();
+///     const TABLES: &[&dyn AnyTable] = TABLES;
+///
+///     fn apply(tables: &mut Transaction, _: Position, (key, value): Self::Command) -> StoreResult<()> {
+///         tables.insert(MAP, &key, &value)
+///     }
+/// }
+/// ```
 pub trait Store: 'static {
     /// A command that clients can submit.
     type Command: PartialEq + Serialize + DeserializeOwned + Send + 'static;
@@ -118,8 +138,8 @@ pub trait Store: 'static {
         false
     }
 
-    /// See [`StateMachine::next_deadline`](raft_actor::StateMachine::next_deadline). Keep the deadlines in a
-    /// table whose keys begin with the time, and return the first one.
+    /// See [`StateMachine::next_deadline`](raft_actor::StateMachine::next_deadline). Keep the deadlines in an
+    /// [`Index`] whose keys begin with the time, and return the first one.
     fn next_deadline(tables: &View<'_>) -> StoreResult<Option<ClusterTime>> {
         let _ = tables;
         Ok(None)
@@ -140,6 +160,24 @@ pub trait Store: 'static {
 }
 
 /// The [`Queries`](raft_actor::Queries) of a store, for `Service::with_queries`.
+///
+/// ```
+/// # use {raft_actor::*, raft_storage_file::store::{self, *}};
+/// # store::tables! { const NOTES: Table<u64, String> = Table::new("notes"); }
+/// # struct Notes;
+/// # impl Store for Notes {
+/// #     type Command = (); type Output = (); const TABLES: &[&dyn AnyTable] = TABLES;
+/// #     fn apply(_: &mut Transaction, _: Position, (): ()) -> StoreResult<()> { Ok(()) }
+/// # }
+/// impl StoreQueries for Notes {
+///     type Query = u64;
+///     type Answer = Option<String>;
+///
+///     fn answer(tables: &View, _: ClusterTime, id: u64) -> StoreResult<Option<String>> {
+///         tables.get(NOTES, &id)
+///     }
+/// }
+/// ```
 pub trait StoreQueries: Store {
     /// A query that clients can send.
     type Query: Serialize + DeserializeOwned + Send + 'static;

@@ -18,7 +18,7 @@ use super::{
 ///
 /// ```
 /// # use raft_storage_file as raft_service;
-/// use raft_service::store::{self, Index, Table};
+/// use raft_service::store::{self, Index, Table, View};
 ///
 /// #[derive(PartialEq, serde::Serialize, serde::Deserialize)]
 /// struct User {
@@ -30,7 +30,12 @@ use super::{
 ///     const USERS: Table<u64, User> = Table::new("users");
 ///     const BY_EMAIL: Index<u64, User, String> =
 ///         USERS.index("by_email", |_, user| user.email.clone()).unique();
-///     const BY_TEAM: Index<u64, User, u64> = USERS.partial_index("by_team", |_, user| user.team).since(2);
+///     const BY_TEAM: Index<u64, User, u64> = USERS.partial_index("by_team", |_, user| user.team);
+/// }
+///
+/// fn members(tables: &View, team: u64) -> Result<Vec<(u64, User)>, Box<dyn std::error::Error>> {
+///     // The second `?` passes on `NotReady`.
+///     Ok(tables.index(BY_TEAM)??.prefix(&team).page(None, 100)?.rows)
 /// }
 /// ```
 ///
@@ -174,6 +179,7 @@ where
 
 /// An index can't be read yet, or no longer. A handler that passes it on with `?` responds with 503. In
 /// `apply`, return it as an output for which [`Store::is_retryable`](super::Store::is_retryable) is true.
+/// [`Index`] has an example.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NotReady {
@@ -190,6 +196,18 @@ impl fmt::Display for NotReady {
 impl std::error::Error for NotReady {}
 
 /// Another row has the same key in a unique index, so nothing was written.
+///
+/// ```
+/// # use {raft_actor::*, raft_storage_file::store::{self, *}};
+/// store::tables! {
+///     const EMAILS: Table<u64, String> = Table::new("emails");
+///     const BY_EMAIL: Index<u64, String, String> = EMAILS.index("by_email", |_, it| it.clone()).unique();
+/// }
+///
+/// fn register(tables: &mut Transaction, id: u64, email: String) -> StoreResult<Result<(), String>> {
+///     Ok(tables.try_insert(EMAILS, &id, &email)?.map_err(|_: Duplicate| format!("{email} is taken")))
+/// }
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Duplicate {

@@ -29,12 +29,12 @@ pub trait CustomKey: Sized {
 ///
 /// ```
 /// # use raft_storage_file as raft_service;
-/// use raft_service::store::{Table, newtype_key};
+/// use raft_service::store::{self, Table, newtype_key};
 ///
 /// struct UserId(u64);
 /// newtype_key!(UserId(u64));
 ///
-/// const NAMES: Table<UserId, String> = Table::new("names");
+/// store::tables! { const NAMES: Table<UserId, String> = Table::new("names"); }
 /// ```
 #[doc(hidden)]
 #[macro_export]

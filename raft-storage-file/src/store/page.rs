@@ -6,6 +6,18 @@ use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 
 /// The result of [`Scan::page`](super::Scan::page).
+///
+/// ```
+/// # use {raft_actor::*, raft_storage_file::store::{self, *}};
+/// # store::tables! { const NOTES: Table<u64, String> = Table::new("notes"); }
+/// # type Error = Box<dyn std::error::Error>;
+/// /// `after` is the text that the previous call has returned.
+/// fn notes(tables: &View, after: Option<&str>) -> Result<(Vec<(u64, String)>, Option<String>), Error> {
+///     let after: Option<Cursor> = after.map(str::parse).transpose()?;
+///     let page = tables.scan(NOTES).page(after, 100)?;
+///     Ok((page.rows, page.next.map(|cursor| cursor.to_string())))
+/// }
+/// ```
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Page<K, V> {
@@ -18,7 +30,8 @@ pub struct Page<K, V> {
 /// Where a [`Page`] has ended. A handler can give it to its clients: in JSON and in a URL, it is a string of
 /// letters, digits, `-` and `_`.
 ///
-/// It is not secret. It contains the keys of the page's last row, without the prefix of the scan.
+/// It is not secret. It contains the keys of the page's last row, without the prefix of the scan. [`Page`]
+/// has an example.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cursor(pub(super) Vec<u8>);
 

@@ -29,6 +29,15 @@ pub(super) struct Head {
 }
 
 /// A [`Feed`](raft_actor::Feed) on disk, which `Service::follow` reads.
+///
+/// ```
+/// # use {raft_actor::*, raft_storage_file::store::{self, *}};
+/// store::tables! { const SALES: FeedTable<String> = FeedTable::new("sales", 10_000); }
+///
+/// fn announce(tables: &mut Transaction, at: Position, item: String) -> StoreResult<u64> {
+///     tables.publish(SALES, at, &item)
+/// }
+/// ```
 #[derive(Debug)]
 pub struct FeedTable<E> {
     name: &'static str,
@@ -59,6 +68,23 @@ impl<E> FeedTable<E> {
 }
 
 /// An [`Outbox`](raft_actor::Outbox) on disk, which `Service::deliver_outbox` delivers by its name.
+///
+/// ```
+/// # use {raft_actor::*, raft_storage_file::store::{self, *}};
+/// # struct TryLater;
+/// store::tables! { const MAILS: OutboxTable<String> = OutboxTable::named("mails", 100_000); }
+///
+/// fn confirm(tables: &mut Transaction, at: Position, text: String) -> StoreResult<Result<(), TryLater>> {
+///     // The event comes first, so that a full outbox leaves the tables unchanged.
+///     if tables.enqueue(MAILS, at, &text)?.is_err() {
+///         return Ok(Err(TryLater));
+///     }
+///     Ok(Ok(()))
+/// }
+/// ```
+///
+/// Let [`Store::is_retryable`](super::Store::is_retryable) return `true` for such a refusal. Otherwise, each
+/// retry with the same idempotency key gets it again.
 #[derive(Debug)]
 pub struct OutboxTable<E>(FeedTable<E>, IsNamed);
 

@@ -24,11 +24,11 @@ use crate::store_format::Row;
 ///
 /// ```
 /// # use raft_storage_file as raft_service;
-/// use raft_service::store::{Cursor, Page, StoreResult, Table, View};
+/// use raft_service::store::{self, Cursor, Page, StoreResult, Table, View};
 ///
 /// /// The tenant, the day and the id.
 /// type EventKey = (String, u32, u64);
-/// const EVENTS: Table<EventKey, u64> = Table::new("events");
+/// store::tables! { const EVENTS: Table<EventKey, u64> = Table::new("events"); }
 ///
 /// fn week(tables: &View, tenant: &str, after: Option<Cursor>) -> StoreResult<Page<EventKey, u64>> {
 ///     tables.scan(EVENTS).prefix(tenant).range(1..=7).rev().page(after, 100)

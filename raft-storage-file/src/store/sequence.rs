@@ -15,6 +15,19 @@ const ID_END: u64 = 1 << 53;
 /// Gives ascending ids from 1 on, with [`Transaction::next_id`]. They stay below 2⁵³.
 ///
 /// After a restore or a recovery, the ids jump past all those that the lost entries can have used.
+///
+/// ```
+/// # use {raft_actor::*, raft_storage_file::store::{self, *}};
+/// store::tables! {
+///     const NOTES: Table<u64, String> = Table::new("notes");
+///     const IDS: Sequence = Sequence::new("ids");
+/// }
+///
+/// fn add(tables: &mut Transaction, text: String) -> StoreResult<u64> {
+///     let id = tables.next_id(IDS)?;
+///     tables.insert(NOTES, &id, &text).map(|()| id)
+/// }
+/// ```
 #[derive(Debug)]
 pub struct Sequence<K = ()> {
     table: Table<K, u64>,

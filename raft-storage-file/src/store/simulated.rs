@@ -25,6 +25,42 @@ use crate::{
 /// the feature `simulator` of `raft-service`.
 ///
 /// The machine of the workload is a [`Standalone`], or a [`Release`](raft_actor_testkit::Release) of two.
+///
+/// ```
+/// # use {raft_actor::*, raft_storage_file::store::{self, *}};
+/// # store::tables! { const MAP: Table<u64, u64> = Table::new("map"); }
+/// # struct Map;
+/// # impl Store for Map {
+/// #     type Command = (u64, u64); type Output = (); const TABLES: &[&dyn AnyTable] = TABLES;
+/// #     fn apply(tables: &mut Transaction, _: Position, (key, value): (u64, u64)) -> StoreResult<()> {
+/// #         tables.insert(MAP, &key, &value)
+/// #     }
+/// # }
+/// use raft_actor_testkit::{Chance, Operation, Workload};
+///
+/// struct Clients;
+///
+/// impl Workload for Clients {
+///     type Machine = Standalone<Map>;
+///     type Query = u64;
+///     type Answer = Option<u64>;
+///
+///     fn machine(&self) -> Standalone<Map> {
+///         Standalone::new()
+///     }
+///
+///     fn next(&self, _client: u64, number: u64, chance: &mut Chance) -> Operation<(u64, u64), u64> {
+///         let key = chance.below(10);
+///         if chance.once_in(3) { Operation::Read(key) } else { Operation::Write((key, number)) }
+///     }
+///
+///     fn read(store: &Standalone<Map>, key: &u64) -> Option<u64> {
+///         store.view().get(MAP, key).unwrap()
+///     }
+/// }
+///
+/// store::simulation(Clients).check(1..=1);
+/// ```
 pub fn simulation<W: Workload<Machine: StoredMachine>>(workload: W) -> Simulation<W> {
     Simulation::new(workload).disks(|seed| Arc::new(SimulatedStorage::new(seed))).with_own_databases()
 }

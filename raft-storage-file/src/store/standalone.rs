@@ -18,6 +18,22 @@ use crate::testing::simulated_disk::SimulatedDisk;
 /// feature `simulator` of `raft-service`.
 ///
 /// It is also a [`StateMachine`], whose `apply` and `fire` take any [`Position`], and panic after an error.
+///
+/// ```
+/// # use {raft_actor::*, raft_storage_file::store::{self, *}};
+/// # store::tables! { const MAP: Table<u64, u64> = Table::new("map"); }
+/// # struct Map;
+/// # impl Store for Map {
+/// #     type Command = (u64, u64); type Output = (); const TABLES: &[&dyn AnyTable] = TABLES;
+/// #     fn apply(tables: &mut Transaction, _: Position, (key, value): (u64, u64)) -> StoreResult<()> {
+/// #         tables.insert(MAP, &key, &value)
+/// #     }
+/// # }
+/// let mut store = Standalone::<Map>::new();
+/// store.apply_at(ClusterTime(0), (1, 10))?;
+/// assert_eq!(store.view().get(MAP, &1)?, Some(10));
+/// # Ok::<(), StoreError>(())
+/// ```
 pub struct Standalone<S> {
     pub(super) machine: StoreMachine<S>,
     /// The records that the next restore stores.

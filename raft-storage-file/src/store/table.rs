@@ -24,6 +24,17 @@ use super::{
 ///
 /// Values use MessagePack, so a release can add a field with a default. The name must never change. While the
 /// table has rows, a node refuses a build whose keys have other stored parts, such as `i64` for `u64`.
+///
+/// ```
+/// # use {raft_actor::*, raft_storage_file::store::{self, *}};
+/// store::tables! {
+///     const NAMES: Table<u64, String> = Table::new("names");
+///     /// The key has the tenant and the day.
+///     const USAGE: Table<(String, u32), u64> = Table::new("usage").correctable();
+/// }
+/// ```
+///
+/// A [`View`](super::View) reads the rows, and a [`Transaction`](super::Transaction) changes them.
 #[derive(Debug)]
 pub struct Table<K, V> {
     pub(super) name: &'static str,
@@ -64,30 +75,7 @@ impl<K, V> Table<K, V> {
 }
 
 /// Declares the tables, indexes, sequences and queues of a store, and lists them in the constant `TABLES`.
-///
-/// ```
-/// # use raft_storage_file as raft_service;
-/// use raft_actor::Position;
-/// use raft_service::store::{self, AnyTable, Sequence, Store, StoreResult, Table, Transaction};
-///
-/// store::tables! {
-///     const NOTES: Table<u64, String> = Table::new("notes");
-///     const IDS: Sequence = Sequence::new("ids");
-/// }
-///
-/// struct Notes;
-///
-/// impl Store for Notes {
-///     type Command = String;
-///     type Output = u64;
-///     const TABLES: &[&dyn AnyTable] = TABLES;
-///
-///     fn apply(tables: &mut Transaction, _: Position, text: String) -> StoreResult<u64> {
-///         let id = tables.next_id(IDS)?;
-///         tables.insert(NOTES, &id, &text).map(|()| id)
-///     }
-/// }
-/// ```
+/// [`Store`](crate::store::Store) has an example.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! __store_tables {

@@ -32,6 +32,16 @@ use super::{
 use crate::store_format::{ROWS, Raw, Row, verified_value, with_checksum};
 
 /// Reads the tables at one position in the log.
+///
+/// ```
+/// # use {raft_actor::*, raft_storage_file::store::{self, *}};
+/// # store::tables! { const STOCK: Table<String, u64> = Table::new("stock"); }
+/// fn stock_of(tables: &View, item: &str) -> StoreResult<u64> {
+///     Ok(tables.get(STOCK, item)?.unwrap_or(0))
+/// }
+/// ```
+///
+/// For several rows, use a [`Scan`](super::Scan).
 pub struct View<'a> {
     source: Source<'a>,
     health: Arc<Health>,
@@ -190,6 +200,19 @@ impl<'a> View<'a> {
 }
 
 /// Changes the tables. It is also a [`View`] that includes these changes.
+///
+/// ```
+/// # use {raft_actor::*, raft_storage_file::store::{self, *}};
+/// # store::tables! { const STOCK: Table<String, u64> = Table::new("stock"); }
+/// # struct SoldOut;
+/// fn sell(tables: &mut Transaction, item: &str) -> StoreResult<Result<(), SoldOut>> {
+///     // An error in the output rolls nothing back, so the check comes before the write.
+///     let Some(left) = tables.get(STOCK, item)?.and_then(|count| count.checked_sub(1)) else {
+///         return Ok(Err(SoldOut));
+///     };
+///     tables.insert(STOCK, item, &left).map(Ok)
+/// }
+/// ```
 #[derive(Debug)]
 pub struct Transaction<'a> {
     pub(super) view: View<'a>,
