@@ -70,17 +70,12 @@ impl<K: Kind> Builder<K> {
     /// and `--check-config` cover both. If any setting is invalid, this lists the problems and exits.
     ///
     /// ```no_run
-    /// # use raft_service::{Position, StateMachine};
-    /// # #[derive(PartialEq, serde::Serialize, serde::Deserialize)] struct Counter(u64);
-    /// # impl StateMachine for Counter {
-    /// #     type Command = u64; type Output = u64;
-    /// #     fn apply(&mut self, _: Position, _: u64) -> u64 { 0 }
-    /// # }
+    /// # type Counter = raft_service::Interface<u64, u64>;
     /// use raft_service::{Definition, Service};
     ///
     /// # async fn start() {
     /// let own = [Definition::required("webhook", "https://example.com/hook", "Receives each change.")];
-    /// let builder = Service::builder(Counter(0));
+    /// let builder = Service::builder(Counter::default());
     /// let (builder, url) = builder.read_settings(&own, |values| values.text("webhook"));
     /// let raft = builder.start_or_exit().await;
     /// # }

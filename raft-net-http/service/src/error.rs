@@ -14,6 +14,20 @@ use raft_net_http::{api::Failure, internal::Refusal};
 /// the routes under `/raft/v1/`.
 ///
 /// Unlike theirs, the body lacks the text of a panic, which can contain secrets. `to_string()` includes it.
+///
+/// ```
+/// # #[derive(serde::Serialize, serde::Deserialize)] struct Taken;
+/// # type Seats = raft_service::Interface<String, Result<(), Taken>>;
+/// use raft_service::{Error, ErrorKind, Service};
+///
+/// async fn hold(raft: Service<Seats>, seat: String) -> Result<&'static str, Error> {
+///     // `?` passes on a failure of the cluster. A refusal by `apply` is in the output.
+///     match raft.write(seat).await? {
+///         Ok(()) => Ok("held"),
+///         Err(Taken) => Err(Error::new(ErrorKind::Conflict, "the seat is taken").with_reason("taken")),
+///     }
+/// }
+/// ```
 #[derive(Debug)]
 pub struct Error {
     failure: Failure,

@@ -52,6 +52,8 @@ pub(crate) const LAST_EVENT_ID: &str = "last-event-id";
 /// An id also names the history of its cluster. If that is another one, the extractor has a number that no
 /// feed knows, so the client gets `behind`. Only the server of the node, or one with
 /// [its routes](crate::Service::routes), can check this.
+///
+/// [`EventStream`] has an example.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LastEventId(Option<u64>);
 
@@ -114,6 +116,17 @@ impl FromRequest for LastEventId {
 ///
 /// After a mistake of the program, such as a wrong type of the events, `failure` has a fixed text. The node
 /// logs the cause, at most once a minute.
+///
+/// ```
+/// # type Chat = raft_service::Interface<u64, u64>;
+/// # #[derive(serde::Serialize, serde::Deserialize)] struct Message { to: String, text: String }
+/// use raft_service::{Caller, EventStream, FeedEvent, LastEventId, Service};
+///
+/// async fn inbox(raft: Service<Chat>, Caller(user): Caller<String>, after: LastEventId) -> EventStream {
+///     let select = move |event: FeedEvent<Message>| (event.value.to == user).then_some(event.value.text);
+///     EventStream::new(raft.follow(after.number()).await, select)
+/// }
+/// ```
 pub struct EventStream(pub(crate) BoxStream<'static, Result<Bytes, Infallible>>);
 
 impl EventStream {

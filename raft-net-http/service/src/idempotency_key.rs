@@ -28,6 +28,15 @@ use crate::{
 /// a malformed key is `None`, and the handler's `write` fails instead.
 ///
 /// A handler with this extractor decides itself what the key protects, so its plain `write` ignores the key.
+///
+/// ```
+/// # type Counter = raft_service::Interface<u64, u64>;
+/// use raft_service::{Caller, Error, IdempotencyKey, Service};
+///
+/// async fn add(raft: Service<Counter>, user: Caller<String>, key: IdempotencyKey) -> Result<String, Error> {
+///     Ok(raft.write_once(key, &*user, 1).await?.to_string())
+/// }
+/// ```
 #[derive(Clone, Debug)]
 pub struct IdempotencyKey {
     header: KeyHeader,

@@ -13,8 +13,25 @@ use raft_actor_client::error::ErrorKind;
 
 use crate::error::Error;
 
-/// The access of a task to the node that leads. See
+/// The handle of a task that runs on the leader. See
 /// [`Service::while_leading`](crate::Service::while_leading).
+///
+/// ```
+/// # type Counter = raft_service::Interface<u64, u64>;
+/// # fn count_minutes(raft: raft_service::Service<Counter>) {
+/// raft.while_leading("count minutes", |leading| async move {
+///     loop {
+///         leading.sleep(std::time::Duration::from_secs(60)).await;
+///         if let Err(error) = leading.write(1).await {
+///             eprintln!("this minute may be missing: {error}");
+///         }
+///     }
+/// });
+/// # }
+/// ```
+///
+/// During a partition, two nodes can briefly run the task. [`Leading::write`] is safe in that case. For
+/// external systems, [`Leading::fence`] returns a fencing token.
 pub struct Leading<S, M: BatchStateMachine = SerdeMachine<S>> {
     pub(crate) leading: raft_actor::Leading<Sessions<M>>,
     pub(crate) state: fn(&M) -> &S,

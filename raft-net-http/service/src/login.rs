@@ -18,6 +18,20 @@ use raft_net_http::{
 use crate::error::Error;
 
 /// What a [`Login`] knows about a caller. A `String` is its own id.
+///
+/// ```
+/// #[derive(Clone)]
+/// struct User {
+///     id: String,
+///     is_admin: bool,
+/// }
+///
+/// impl raft_service::Identity for User {
+///     fn id(&self) -> impl AsRef<[u8]> {
+///         &self.id
+///     }
+/// }
+/// ```
 pub trait Identity: Clone + Send + Sync + 'static {
     /// Returns the id, which owns the caller's idempotency keys. It must be the same for all tokens of the
     /// caller, or a retry with a refreshed token is applied twice. Never give it to another caller.
@@ -142,7 +156,7 @@ impl fmt::Debug for Login {
     }
 }
 
-/// The headers of a request, for a [`Login`].
+/// The headers of a request. [`Login`] has an example.
 pub struct RequestHeaders(HeaderMap);
 
 impl RequestHeaders {
@@ -190,6 +204,14 @@ impl fmt::Debug for RequestHeaders {
 /// What the [`Login`] has returned for a request. It is an extractor for actix-web and axum.
 ///
 /// A handler needs it only to learn who calls. The login also guards the handlers without it.
+///
+/// ```
+/// use raft_service::Caller;
+///
+/// async fn greet(Caller(user): Caller<String>) -> String {
+///     format!("Hello, {user}")
+/// }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Caller<C>(pub C);
 

@@ -69,6 +69,19 @@ impl<K: Kind<Machine = M> + 'static, M: BatchStateMachine> Handle<K> {
     ///
     /// With shards, the command must have the same routing key in each retry. For
     /// [`connect_sharded`](crate::connect_sharded), that key must be a part of the request.
+    ///
+    /// ```
+    /// # type Notes = raft_service::Interface<(String, String), u64>;
+    /// # async fn serve(raft: raft_service::Service<Notes>, login: raft_service::Login) {
+    /// use raft_service::{Error, ErrorKind};
+    ///
+    /// let command_of = |user: String, text: String| match text.len() {
+    ///     ..=1000 => Ok((user, text)),
+    ///     _ => Err(Error::new(ErrorKind::Invalid, "a note has at most 1000 bytes")),
+    /// };
+    /// raft.with_login(login).with_write_requests(command_of).serve(|_| {}).await;
+    /// # }
+    /// ```
     #[must_use = "only the returned handle serves these requests"]
     pub fn with_write_requests<C: Identity, R: Serialize + DeserializeOwned + 'static>(
         mut self,

@@ -30,6 +30,18 @@ static REQUESTS: AtomicU64 = AtomicU64::new(0);
 /// [`ShardedService::write_in`](crate::ShardedService::write_in). It is an extractor for actix-web and axum.
 ///
 /// The headers are optional. If they are malformed, the request fails before the handler runs.
+///
+/// A session has no owner, so use it only for callers that you trust. The callers of a
+/// [`Login`](crate::Login) use an [`IdempotencyKey`](crate::IdempotencyKey) instead.
+///
+/// ```
+/// # type Counter = raft_service::Interface<u64, u64>;
+/// use raft_service::{Error, Service, Session};
+///
+/// async fn increment(raft: Service<Counter>, session: Session) -> Result<String, Error> {
+///     Ok(raft.write_in(session, 1).await?.to_string())
+/// }
+/// ```
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Session {
     pub(crate) headers: SessionHeaders,

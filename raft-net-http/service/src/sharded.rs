@@ -34,6 +34,24 @@ use crate::{
 /// Every node accepts requests for every shard. Like a [`Service`](crate::Service), the handle is cheap to
 /// clone, and is an extractor for actix-web. With axum, make it the state of the router.
 ///
+/// ```no_run
+/// # #[derive(Clone, PartialEq, serde::Serialize, serde::Deserialize)] struct Name(String);
+/// # impl raft_service::RoutingKey for Name {
+/// #     fn routing_key(&self) -> Option<impl AsRef<[u8]>> { Some(&self.0) }
+/// # }
+/// # type Visits = raft_service::Interface<Name, u64, Name, u64>;
+/// use raft_service::{Error, ShardedService, web};
+///
+/// async fn visits(raft: ShardedService<Visits>, name: web::Path<String>) -> Result<String, Error> {
+///     Ok(raft.query(Name(name.into_inner())).await?.to_string())
+/// }
+///
+/// # async fn start() -> std::process::ExitCode {
+/// let raft = ShardedService::<Visits>::builder().initial_groups(8).start_or_exit().await;
+/// raft.serve(|app| _ = app.route("/visits/{name}", web::get().to(visits))).await
+/// # }
+/// ```
+///
 /// `M` is the state machine around `S`. Only a [`CustomShardedService`] changes it.
 pub type ShardedService<S, M = SerdeMachine<S>> = Handle<Shards<S, M>>;
 

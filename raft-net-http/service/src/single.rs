@@ -37,7 +37,23 @@ use crate::{
 /// Clones are cheap, refer to the same node, and work on any thread. The handle is an extractor for the
 /// handlers that you pass to [`Service::serve`]. With axum, make it the state of the router.
 ///
-/// `M` is the state machine around `S`. Only a [`CustomService`] changes it.
+/// ```
+/// # use raft_service::{Position, StateMachine};
+/// # #[derive(PartialEq, serde::Serialize, serde::Deserialize)] struct Counter(u64);
+/// # impl StateMachine for Counter {
+/// #     type Command = u64; type Output = u64; fn apply(&mut self, _: Position, _: u64) -> u64 { 0 }
+/// # }
+/// use raft_service::{Consistency, Error, Service};
+///
+/// async fn count(raft: Service<Counter>) -> Result<String, Error> {
+///     let output = raft.write(2).await?;
+///     let latest = raft.read(|counter| counter.0).await?;
+///     let stale = raft.read_with(Consistency::Local, |counter| counter.0).await?;
+///     Ok(format!("{output} {latest} {stale}"))
+/// }
+/// ```
+///
+/// `M` is the state machine around `S`. Only a [`CustomService`] and the store change it.
 pub type Service<S, M = SerdeMachine<S>> = Handle<Single<S, M>>;
 
 /// A service that runs its state machine as it is, with its own encoding and snapshots. See
@@ -159,6 +175,17 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
     /// Follows the [`Feed`](crate::Feed) of the state after the event with this number, or from now on. See
     /// [`Node::follow`]. An [`EventStream`](crate::EventStream) sends the result to a browser.
     ///
+    /// ```
+    /// # type Shop = raft_service::Interface<u64, u64>;
+    /// # async fn print(raft: raft_service::Service<Shop>) -> Result<(), raft_service::Error> {
+    /// let mut reader = raft.follow::<String>(None).await?;
+    /// loop {
+    ///     let event = reader.next().await?;
+    ///     println!("{}: {}", event.number, event.value);
+    /// }
+    /// # }
+    /// ```
+    ///
     /// # Errors
     ///
     /// See [`Node::follow`].
@@ -184,6 +211,19 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
 
     /// Delivers each event of a named outbox from the leader, at least once and in order. Call this on every
     /// node, once for each outbox. See [`Node::deliver_outbox`].
+    ///
+    /// ```
+    /// # type Shop = raft_service::Interface<u64, u64>;
+    /// # async fn send_mail(_key: String, _text: String) -> std::io::Result<()> { Ok(()) }
+    /// # fn deliver(raft: raft_service::Service<Shop>) {
+    /// use raft_service::FeedEvent;
+    ///
+    /// raft.deliver_outbox("mails", async |event: FeedEvent<String>| {
+    ///     // A new leader can repeat an event, so the receiver must ignore a key that it has seen.
+    ///     Ok(send_mail(event.idempotency_key(), event.value).await?)
+    /// });
+    /// # }
+    /// ```
     ///
     /// # Panics
     ///

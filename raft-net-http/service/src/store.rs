@@ -1,7 +1,7 @@
 //! A state on disk, in typed tables. Needs the feature `redb`.
 //!
-//! Implement [`Store`], and start the service with [`builder`]. The book's guide *Keep the state in a
-//! database* has a complete program.
+//! Implement [`Store`], and start the service with [`builder`]. The [crate's page](crate) begins with a
+//! complete program.
 //!
 //! [`Service::follow`] reads a [`FeedTable`], and [`Service::deliver_outbox`] delivers an [`OutboxTable`].
 //! [`Service::with_queries`] serves the [`StoreQueries`], and a [`Conversion`](crate::Conversion) moves a
@@ -34,6 +34,22 @@ use crate::{
 const LOG_TARGET: &str = "raft_service::store::error";
 
 /// A [`Service`] that runs the store `S`. Its reads get a [`View`].
+///
+/// ```
+/// # use raft_service::{Position, store::{self, AnyTable, Store, StoreResult, Table, Transaction}};
+/// # store::tables! { const NOTES: Table<u64, String> = Table::new("notes"); }
+/// # struct Notes;
+/// # impl Store for Notes {
+/// #     type Command = (); type Output = (); const TABLES: &[&dyn AnyTable] = TABLES;
+/// #     fn apply(_: &mut Transaction, _: Position, (): ()) -> StoreResult<()> { Ok(()) }
+/// # }
+/// use raft_service::{Error, store::StoreService, web};
+///
+/// async fn show(raft: StoreService<Notes>, id: web::Path<u64>) -> Result<Option<String>, Error> {
+///     // The first `?` is for the read, and the second for the closure's `StoreError`.
+///     Ok(raft.read(move |tables| tables.get(NOTES, &*id)).await??)
+/// }
+/// ```
 pub type StoreService<S> = Service<View<'static>, StoreMachine<S>>;
 
 /// Returns a builder with the defaults of [`Service::start`]. The service keeps its database in the directory

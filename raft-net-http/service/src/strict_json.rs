@@ -22,6 +22,20 @@ use crate::error::Error;
 ///
 /// It accepts a byte order mark, and `2.0` for an integer. Each of its errors is JSON, and large bodies share
 /// a memory budget. `write_once` recognizes a retry by its value, however the JSON is spelled.
+///
+/// ```
+/// # type Shop = raft_service::Interface<Order, u64>;
+/// use raft_service::{Error, Service, StrictJson};
+///
+/// #[derive(PartialEq, serde::Serialize, serde::Deserialize)]
+/// struct Order {
+///     item: String,
+/// }
+///
+/// async fn buy(raft: Service<Shop>, StrictJson(order): StrictJson<Order>) -> Result<String, Error> {
+///     Ok(raft.write(order).await?.to_string())
+/// }
+/// ```
 #[derive(Clone, Copy, Debug)]
 pub struct StrictJson<T>(pub T);
 

@@ -21,8 +21,8 @@ use crate::{
 
 /// Runs a witness with the admin routes until it stops, and returns the exit code for the process.
 ///
-/// [`Service::start`](crate::Service::start) calls this if the setting `witness` is on. A program that uses
-/// the [builder](crate::ServiceBuilder) calls it itself.
+/// [`Service::start`](crate::Service::start) and `start_or_exit` call this if the setting `witness` is on. A
+/// program that uses [`ServiceBuilder::start`](crate::ServiceBuilder::start) calls it itself.
 pub async fn serve_witness(settings: &Settings) -> ExitCode {
     serve_boxed(settings, Parts::default(), None).await
 }

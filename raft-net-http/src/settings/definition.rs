@@ -1,6 +1,6 @@
 //! Describes a setting, whether of the framework or of a program.
 
-/// The definition of one setting.
+/// The definition of one setting. [`Values`](super::Values) has an example.
 #[derive(Clone, Copy, Debug)]
 pub struct Definition {
     /// Name in the configuration file. For `node_id`, the environment variable is `RAFT_NODE_ID`, and the

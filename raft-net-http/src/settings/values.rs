@@ -50,8 +50,22 @@ impl SettingsError {
     }
 }
 
-/// Looks up each setting by name, converts its value, and collects all problems. [`Values::finish`] returns
-/// them.
+/// Looks up each setting by name, converts its value, and collects all problems. A service passes its own
+/// definitions and a function like `read` to `read_settings` of its builder. Any other program gets the
+/// problems from [`Values::finish`].
+///
+/// ```
+/// use raft_net_http::settings::{Definition, Values};
+///
+/// const SETTINGS: &[Definition] = &[
+///     Definition::required("api_users", "ada=TOKEN1,bob=TOKEN2", "The API's users and their tokens."),
+///     Definition::new("webhook_timeout", "10s", "How long a request to the webhook may take."),
+/// ];
+///
+/// fn read(values: &mut Values) -> (Vec<(String, String)>, std::time::Duration) {
+///     (values.named_secrets("api_users"), values.duration("webhook_timeout"))
+/// }
+/// ```
 #[derive(Debug)]
 pub struct Values {
     /// The values that were not read yet.

@@ -101,6 +101,17 @@ pub(crate) enum Machine<M> {
 }
 
 /// Replaces parts of a [`Service`], and starts it. Each part defaults to that of [`Service::start`].
+///
+/// ```no_run
+/// # type Counter = raft_service::Interface<u64, u64>;
+/// # async fn start() -> std::process::ExitCode {
+/// use raft_service::Service;
+///
+/// let builder = Service::builder(Counter::default()).default_setting("http_workers", "auto");
+/// let raft = builder.start_or_exit().await;
+/// raft.with_client_routes().serve(|_| {}).await
+/// # }
+/// ```
 pub type ServiceBuilder<S, M = SerdeMachine<S>> = Builder<Single<S, M>>;
 
 pub(crate) struct SingleSetup<S, M: BatchStateMachine> {
