@@ -1,7 +1,7 @@
 //! A state on disk, in typed tables. Needs the feature `store`.
 //!
-//! Applications use it as `raft_service::store`, which also starts the service. The book's guide *Keep the
-//! state in a database* has a complete program.
+//! Applications use it as `raft_service::store`, which also starts the service. The book's guide *Build a
+//! service with tables* has a complete program.
 
 pub(crate) mod browse;
 mod capacities;
