@@ -88,7 +88,7 @@ pub(super) fn messages_to_itself_arrive_as_one_batch(runtime: SharedRuntime) -> 
 }
 
 /// Checks that 3,000 messages that another task sends without a pause arrive in fewer than 1,500 batches.
-/// This only affects speed, so [`all`](super::all) leaves it out.
+/// This only affects speed, so `check_strict` leaves it out.
 pub fn messages_sent_together_arrive_in_few_batches(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
     const COUNT: u64 = 3000;
     Box::pin(async move {
