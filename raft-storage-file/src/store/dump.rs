@@ -15,6 +15,7 @@ use std::{
 
 use raft_actor::{
     Encoding, NodeId, SnapshotView, StateMachineError,
+    entry::SnapshotMeta,
     internal::{
         Backend, DatabaseFailure,
         offline::{EventKey, Recode, Replayer, Tokens, replayer, waiting_events},
@@ -118,11 +119,12 @@ impl Dump {
         Some(TableTypes { name, is_queue: kind.is_queue(), recode, key })
     }
 
-    /// Checks that this build can decode all rows of a snapshot.
-    pub fn check(self, snapshot: &mut dyn Read) -> Result<()> {
+    /// Checks that this build can decode all rows of a snapshot. With its `position`, also checks the
+    /// declarations of indexes and dropped tables, as a node does.
+    pub fn check(self, snapshot: &mut dyn Read, position: Option<&SnapshotMeta>) -> Result<()> {
         let mut rows = Reader::new(snapshot, self.schema)?;
         while rows.next_row()?.is_some() {}
-        Ok(())
+        position.map_or(Ok(()), |position| rows.check_catalog(self.version, position))
     }
 
     /// Visits the items of a snapshot, in the order of their keys.

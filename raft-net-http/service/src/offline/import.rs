@@ -57,7 +57,7 @@ pub(super) fn run(program: Program, file: &Path, out: &Path) -> Result<String> {
             let head = import.head()?;
             let rows = tables.finish(head.version)?;
             let view = with_sessions(import.parts.remove(&None).unwrap_or_default().sessions.join()?, rows);
-            backups::write(output, head, Content::Single(view), &mut |state| dump.check(state))?;
+            backups::write(output, head, Content::Single(view), &mut |state| dump.check(state, None))?;
             head
         }
     };

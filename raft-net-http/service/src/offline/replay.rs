@@ -119,10 +119,12 @@ pub(super) fn run(mut program: Program, options: &Options, out: &mut dyn Write) 
 
 fn check_backup(program: &mut Program, input: &Input) -> Result<()> {
     let source = Source::open(input, program.form(), Progress::new("checking", true))?;
+    #[cfg(feature = "redb")]
+    let position: SnapshotMeta = source.reader.header().snapshot.clone();
     source.read(program.version, &mut |part| match &mut program.data {
         Data::Memory(state) | Data::Shards(state, _) => state.check(part.state),
         #[cfg(feature = "redb")]
-        Data::Store(dump) => dump.check(part.state),
+        Data::Store(dump) => dump.check(part.state, Some(&position)),
     })
 }
 
@@ -370,7 +372,8 @@ impl Replay<'_> {
         );
         if self.output.is_some() && !self.options.other_build && self.options.accept_build.is_none() {
             let command: String = Options { other_build: true, ..self.options.clone() }.command();
-            return Err(Refused(format!("{problem}\n* if it has the same rules: {command}")).into());
+            let advice: &str = "if each changed rule is behind `at.version`";
+            return Err(Refused(format!("{problem}\n* {advice}: {command}")).into());
         }
         Ok(self.comparison.is_none().then_some(problem))
     }

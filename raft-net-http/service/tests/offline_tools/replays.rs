@@ -355,3 +355,28 @@ async fn a_rehearsal_fails_at_a_table_that_the_new_version_has_not_listed() {
     let forgetful = store::builder::<Notes<2, false>>().run(&against);
     assert_refused(forgetful, &["in version 2, the command at index", "the table `notes` is unknown"]);
 }
+
+/// Has an index from the version `SINCE` on.
+struct Indexed<const SINCE: u32>;
+
+impl<const SINCE: u32> store::Store for Indexed<SINCE> {
+    type Command = u64;
+    type Output = u32;
+    const TABLES: &[&dyn store::AnyTable] = &[&NOTES, &NOTES.index("by_id", |id, ()| *id).since(SINCE)];
+    const VERSION: u32 = 2;
+
+    fn apply(_: &mut store::Transaction, at: raft_service::Position, _: u64) -> store::StoreResult<u32> {
+        Ok(at.version)
+    }
+}
+
+#[tokio::test]
+async fn the_check_of_a_backup_fails_at_a_new_index_without_its_version() {
+    let folder = Folder::new();
+    let raft = folder.start(store::builder::<Notes<1, true>>(), "data", &[]).await;
+    raft.write(7).await.unwrap();
+    folder.save(&raft, "today").await;
+    let check = ["replay", &folder.path("today")];
+    store::builder::<Indexed<2>>().run(&check).unwrap();
+    assert_refused(store::builder::<Indexed<1>>().run(&check), &["lacks the index `by_id`", ".since(2)"]);
+}
