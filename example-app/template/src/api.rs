@@ -44,7 +44,7 @@ pub(crate) enum Answer {
     },
     Mine {
         seats: Vec<String>,
-        /// The value of `after` for the next page, if there is one.
+        /// The value of `after` for the next page, if there is one. Even an empty page can have one.
         #[schemars(with = "Option<String>")]
         next: Option<Cursor>,
     },
@@ -76,21 +76,30 @@ pub(crate) struct UserQuery {
 
 /// Runs before a command enters the log. A rule that depends on the tables belongs in `apply`.
 pub(crate) fn command_of(user: String, command: Command) -> Result<UserCommand, Error> {
-    let problem = match &command {
-        Command::Hold { seconds: 3601.., .. } => "a hold lasts at most an hour",
-        Command::Hold { seat, .. } | Command::Confirm { seat } if !(1..=16).contains(&seat.len()) => {
-            "the name of a seat has 1 to 16 bytes"
-        }
-        _ => return Ok(UserCommand { user, command }),
-    };
-    Err(Error::new(ErrorKind::Invalid, problem))
+    match &command {
+        Command::Hold { seconds: 3601.., .. } => return Err(invalid("a hold lasts at most an hour")),
+        Command::Hold { seat, .. } | Command::Confirm { seat } => check_name(seat)?,
+    }
+    Ok(UserCommand { user, command })
 }
 
 pub(crate) fn query_of(user: String, query: Query) -> Result<UserQuery, Error> {
-    match query {
-        Query::Sales if user != "admin" => Err(Error::new(ErrorKind::Forbidden, "only admin sees the sales")),
-        Query::Sales | Query::Seat { .. } | Query::Mine { .. } => Ok(UserQuery { user, query }),
+    match &query {
+        Query::Sales if user != "admin" => {
+            return Err(Error::new(ErrorKind::Forbidden, "only admin sees the sales"));
+        }
+        Query::Seat { seat } => check_name(seat)?,
+        Query::Sales | Query::Mine { .. } => {}
     }
+    Ok(UserQuery { user, query })
+}
+
+fn check_name(seat: &str) -> Result<(), Error> {
+    if (1..=16).contains(&seat.len()) { Ok(()) } else { Err(invalid("the name of a seat has 1 to 16 bytes")) }
+}
+
+fn invalid(problem: &str) -> Error {
+    Error::new(ErrorKind::Invalid, problem)
 }
 
 /// Returns what a user may see of an event in the feed.
