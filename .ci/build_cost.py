@@ -32,7 +32,9 @@ def libraries() -> list[str]:
     built = sorted((it for it in messages if "filenames" in it), key=lambda it: len(it["features"]))
     files = {it["target"]["name"]: it["filenames"][0] for it in built}
     options = [f"--extern={name}={files[name]}" for name in ["actix_web", "raft_service", "serde"]]
-    return [*options, "-L", str(Path(files["serde"]).parent)]
+    # Each crate has a directory of its own.
+    directories = {Path(file).parent for it in built for file in it["filenames"]}
+    return [*options, *(f"-Ldependency={it}" for it in sorted(directories))]
 
 
 def lines_per_function(program: str, options: list[str]) -> collections.Counter[str]:
