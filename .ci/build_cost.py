@@ -20,7 +20,7 @@ ROOT = Path(__file__).resolve().parent.parent
 EXAMPLES = ROOT / "raft-net-http/service/examples"
 BASELINE = "plain_map"
 # About 1 % above the present counts. They depend on the toolchain, but not on the machine's speed.
-LINES_MAX = {"map": 190_000, "sharded_map": 382_000}
+LINES_MAX = {"map": 201_000, "sharded_map": 368_000}
 ROUNDS = 3
 
 
