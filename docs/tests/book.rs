@@ -133,8 +133,8 @@ fn every_path_in_the_book_exists() {
 
 #[test]
 fn only_upgrade_pages_name_old_releases() {
-    // The promises and a benchmark name their release.
-    let exempt = ["/operations/upgrade", "/benchmarks.md"];
+    // The promises name their release.
+    let exempt = ["/operations/upgrade"];
     let is_old = |word: &&str| word.starts_with("0.1.") && *word != raft_actor::FRAMEWORK_VERSION;
     let mut problems = Vec::new();
     for page in pages::book().iter().filter(|page| !exempt.iter().any(|part| page.path.contains(part))) {
