@@ -374,8 +374,13 @@ impl<const SINCE: u32> store::Store for Indexed<SINCE> {
 async fn the_check_of_a_backup_fails_at_a_new_index_without_its_version() {
     let folder = Folder::new();
     let raft = folder.start(store::builder::<Notes<1, true>>(), "data", &[]).await;
-    raft.write(7).await.unwrap();
-    folder.save(&raft, "today").await;
+    // A change of the members may raise the version, so the backup must not end with one.
+    let mut members = None;
+    while members != Some(raft.node().membership().await) {
+        members = Some(raft.node().membership().await);
+        raft.write(7).await.unwrap();
+        folder.save(&raft, "today").await;
+    }
     let check = ["replay", &folder.path("today")];
     store::builder::<Indexed<2>>().run(&check).unwrap();
     assert_refused(store::builder::<Indexed<1>>().run(&check), &["lacks the index `by_id`", ".since(2)"]);
