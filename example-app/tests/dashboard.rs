@@ -191,6 +191,18 @@ mod as_root {
 
     #[test]
     #[ignore = "needs root, ip, Chromium and chromedriver"]
+    fn the_dashboard_loads_while_other_tests_build_their_networks() {
+        let (cluster, browser) = (Cluster::started(PROGRAM, 1), Browser::start());
+        std::thread::scope(|scope| {
+            let others = scope.spawn(|| (0..40).for_each(|_| drop(Network::new(1).unwrap())));
+            while !others.is_finished() {
+                open(&browser, &cluster, 1);
+            }
+        });
+    }
+
+    #[test]
+    #[ignore = "needs root, ip, Chromium and chromedriver"]
     fn the_dashboard_shows_both_sides_of_a_partition() {
         let (network, mut cluster) = (Network::new(3).unwrap(), Cluster::new(PROGRAM, 3));
         cluster.hosts = (1..=3).map(|node| network.host(node)).collect();

@@ -28,14 +28,18 @@ impl Network {
                 added => break added.map(|()| Network { number, nodes })?,
             }
         };
-        let bridge = network.name(0);
-        ip(&format!("addr add {}/24 dev {bridge}", network.host(0)))?;
-        ip(&format!("link set {bridge} up"))?;
+        // When this machine gains or loses an address, Chromium fails the requests that are still connecting,
+        // also those of other tests. So the bridge gets a local route in place of an address.
+        let (bridge, own) = (network.name(0), network.host(0));
+        set_up_without_address(&bridge)?;
+        ip(&format!("route add local {own} dev {bridge}"))?;
         for node in 1..=nodes {
             let (name, host) = (network.name(node), network.host(node));
             ip(&format!("netns add {name}"))?;
             ip(&format!("link add {name} type veth peer name eth0 netns {name}"))?;
-            ip(&format!("link set {name} master {bridge} up"))?;
+            ip(&format!("link set {name} master {bridge}"))?;
+            set_up_without_address(&name)?;
+            ip(&format!("route add {host} dev {bridge} src {own}"))?;
             ip(&format!("-n {name} addr add {host}/24 dev eth0"))?;
             ip(&format!("-n {name} link set eth0 up"))?;
             ip(&format!("-n {name} link set lo up"))?;
@@ -73,6 +77,13 @@ impl Network {
 
 fn name(network: u32, node: usize) -> String {
     format!("raft{network}n{node}")
+}
+
+/// Activates an interface, and keeps the kernel from giving it an IPv6 address.
+fn set_up_without_address(interface: &str) -> Result<(), String> {
+    // This fails on a machine without IPv6, which does not need it.
+    let _ = ip(&format!("link set {interface} addrgenmode none"));
+    ip(&format!("link set {interface} up"))
 }
 
 impl Drop for Network {
