@@ -71,7 +71,11 @@ fn split(text: &str) -> Vec<String> {
         if keyword == Some("fn") || line.ends_with("| {\n") {
             end = Some(format!("{}}}", &line[..line.len() - line.trim_start().len()]));
         }
-        if line.ends_with(";\n") || line.ends_with("}\n") || line.contains("-> impl ") {
+        if line.ends_with(";\n")
+            || line.ends_with("}\n")
+            || line.contains("-> impl ")
+            || line.contains("-> Result<impl ")
+        {
             end = None;
         } else if end.is_some() && line.ends_with("{\n") {
             parts.push(std::mem::take(&mut part));
