@@ -119,12 +119,10 @@ impl<E> Default for Feed<E> {
     }
 }
 
-/// A [`Feed`] that keeps each event until [`Node::deliver_outbox`](crate::Node::deliver_outbox) or
-/// [`Node::deliver`](crate::Node::deliver) has delivered it. Readers can follow it like any feed.
-// The snapshots of applications contain the names and the order of these fields.
 /// A [`Feed`] that keeps each event until `Service::deliver_outbox` or
 /// [`Node::deliver_outbox`](crate::Node::deliver_outbox) has delivered it. Readers can follow it like any
 /// feed. [`outbox!`](crate::outbox) gives it a name, and has an example.
+// The snapshots of applications contain the names and the order of these fields.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Outbox<E> {
     feed: Feed<E>,

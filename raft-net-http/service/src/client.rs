@@ -41,7 +41,8 @@ pub type ShardClient<S> = raft_actor::ShardClient<SerdeMachine<S>>;
 
 /// Connects to the cluster whose nodes have these addresses (`host:port`). One running node is enough.
 ///
-/// For a store or a [`CustomService`](crate::CustomService), use [`raft_actor_client::connect`].
+/// With a login, `S` is an [`Interface`](crate::Interface). For a store without one, or a
+/// [`CustomService`](crate::CustomService), use [`raft_actor_client::connect`].
 ///
 /// # Errors
 ///
