@@ -84,6 +84,7 @@ fn a_former_leader_that_still_works_on_the_command_may_apply_it() {
 fn a_former_leader_applies_nothing_beyond_its_bound() {
     simulate(1, async |simulator| {
         let site = Site::running(&simulator, FRAGILE).await;
+        site.take_first_snapshots().await;
         let [leader, next, other] = site.roles().await;
         site.set_build(leader, FIXED);
         site.cluster.set_work_time(leader, 1000);
@@ -160,18 +161,21 @@ fn the_first_command_of_a_cluster_is_skipped() {
 fn a_member_that_was_down_before_the_command_delays_no_skip_and_never_applies_it() {
     for was_leader in [false, true] {
         simulate(1, async |simulator| {
-            let mut site = site_with(&simulator, |site| site.cluster.config.append_entries_max = 1).await;
+            // The decision reaches that member a round trip or more after the command.
+            let mut site = site_with(&simulator, |site| {
+                (site.cluster.config.append_entries_max, site.cluster.config.inflight_max) = (1, 1);
+            })
+            .await;
             site.cluster.network.delay(Duration::from_millis(5)..=Duration::from_millis(5));
-            site.cluster.config.inflight_max = 1;
             let [leader, follower, other] = site.roles().await;
             let down = if was_leader { leader } else { follower };
             site.crash(down);
             site.cluster.sleep(3).await;
-            let commands = (0..600).map(|it| if it == 1 { Command::Poison(1) } else { Command::Add(1) });
+            let commands = (0..20).map(|it| if it == 1 { Command::Poison(1) } else { Command::Add(1) });
             let results = futures_util::future::join_all(commands.map(|it| site.write(other, it))).await;
             assert!(is_skipped(&results[1]), "{:?}", results[1]);
             site.start(down, FIXED).await;
-            site.expect_sum(599).await;
+            site.expect_sum(19).await;
             assert_eq!(site.poison_applied(), 0);
         });
     }

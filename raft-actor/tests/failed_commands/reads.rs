@@ -27,12 +27,14 @@ fn a_slow_query_on_the_leader_delays_no_read_of_a_follower() {
 fn the_read_of_a_follower_outlasts_a_slow_command_on_both_nodes() {
     simulate(1, async |simulator| {
         let site = Site::running(&simulator, FRAGILE).await;
+        site.take_first_snapshots().await;
         let [leader, follower, _] = site.roles().await;
         site.cluster.set_work_time(follower, 4800);
         site.cluster.set_work_time(leader, 3000);
+        let calls = site.calls();
         site.submit(leader, &[Command::Add(1)], 1).await;
         // The simulator calls `apply` at a random moment of the work time.
-        while site.calls() == 0 {
+        while site.calls() == calls {
             site.wait(1).await;
         }
         site.cluster.set_work_time(leader, 0);

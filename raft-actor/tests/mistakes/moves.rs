@@ -48,17 +48,20 @@ fn two_nodes_that_move_at_once_find_each_other() {
 #[test]
 fn a_node_that_loses_its_disk_right_after_a_move_heals_without_delay() {
     const FIVE: [u64; 5] = [1, 2, 3, 4, 5];
-    plain_and_sharded(&FIVE, async |site| {
-        site.let_nodes_ask().await;
-        site.move_leader_to(1).await;
-        site.move_nodes(&[3], &FIVE).await;
-        site.sleep(3000).await;
-        site.unmount(&[3]);
-        site.start(&[3]).await;
-        site.sleep(7000).await;
-        let disk = site.status(3, GroupId(0)).await.unwrap().incarnation;
-        assert_eq!(site.members(1, GroupId(0)).await.incarnation(NodeId(3)), disk);
-    });
+    // The fault needs a relay between the loss and the repair.
+    for pause in [2000, 5000, 8000] {
+        plain_and_sharded(&FIVE, async |site| {
+            site.let_nodes_ask().await;
+            site.move_leader_to(1).await;
+            site.move_nodes(&[3], &FIVE).await;
+            site.sleep(pause).await;
+            site.unmount(&[3]);
+            site.start(&[3]).await;
+            site.sleep(7000).await;
+            let disk = site.status(3, GroupId(0)).await.unwrap().incarnation;
+            assert_eq!(site.members(1, GroupId(0)).await.incarnation(NodeId(3)), disk);
+        });
+    }
 }
 
 #[test]
