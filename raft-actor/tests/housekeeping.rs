@@ -52,7 +52,7 @@ impl StateMachine for Tally {
 
     fn apply(&mut self, _: Position, bytes: usize) -> u64 {
         if bytes == SLOW_COMMAND {
-            take_time(SECOND / 50);
+            take_time(SECOND * 2 / 5);
         }
         self.ballast += &"x".repeat(bytes);
         self.count += 1;
@@ -222,7 +222,8 @@ fn a_leader_with_a_queue_of_slow_commands_hands_over_for_its_turn() {
     simulate(0, async |simulator| {
         let test = Test::start(simulator, 3, |config| config.skip_panics = Some(true)).await;
         let (leader, is_done) = (test.cluster.node(test.first_leader), Cell::new(false));
-        let writers = (0..90).map(async |_| {
+        // The leader admits little work at a time, so only long commands outlast the time for a transfer.
+        let writers = (0..4).map(async |_| {
             while !is_done.get() {
                 leader.write(SLOW_COMMAND).await.unwrap();
             }
