@@ -171,6 +171,8 @@ pub enum Erasure {
 ///   has no effect. If the storage does not have the snapshot, `adopt_received` returns
 ///   [`StorageError::Contract`] and changes nothing. When the storage begins to receive another snapshot, it
 ///   also deletes the snapshot that was set aside. So at most one snapshot is set aside at any time.
+/// * A node that has lost its state can receive a snapshot that it has adopted before. The old copy may be
+///   damaged, so the storage should store the chunks again, and prefer the new copy in `open`.
 /// * `open` returns a reader that starts at the first byte. It never returns damaged data: either the reader
 ///   fails with an [`std::io::Error`], or `open` fails with [`StorageError::Corrupt`]. `open` also fails for
 ///   a missing snapshot.

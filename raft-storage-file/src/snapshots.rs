@@ -251,9 +251,10 @@ impl Folder {
         Ok(names.contains(&name).then(|| self.path.join(name)))
     }
 
+    /// Prefers a received copy, because it replaces the other one.
     fn find_any(&self, id: u64) -> Result<Option<PathBuf>, StorageError> {
-        let own = self.find(id)?;
-        if own.is_some() { Ok(own) } else { self.find_received(id) }
+        let received = self.find_received(id)?;
+        if received.is_some() { Ok(received) } else { self.find(id) }
     }
 
     fn open_file(&self, path: &Path) -> Result<SnapshotFile, StorageError> {
@@ -331,8 +332,9 @@ impl Folder {
         result
     }
 
+    /// An adopted copy of the snapshot does not count. Its damage may be why the node asks again.
     fn receive(&self, snapshot: &SnapshotMeta, offset: u64, data: &[u8]) -> Result<u64, StorageError> {
-        if self.find_any(snapshot.id)?.is_some() {
+        if self.find_received(snapshot.id)?.is_some() {
             return Ok(snapshot.size_bytes);
         }
         // If a thread panics while it holds this lock, the caller gets an error and the node stops. So the
@@ -371,13 +373,13 @@ impl Folder {
     }
 
     fn finish(&self, snapshot: &SnapshotMeta) -> Result<(), StorageError> {
-        if self.find_any(snapshot.id)?.is_some() {
-            return Ok(());
-        }
         let mut receiving = self.receiving.lock().unwrap_or_else(PoisonError::into_inner);
         let is_whole =
             |part: &mut UnfinishedSnapshot| part.snapshot == *snapshot && part.bytes() == snapshot.size_bytes;
         let Some(part) = receiving.take_if(is_whole) else {
+            if self.find_any(snapshot.id)?.is_some() {
+                return Ok(());
+            }
             let sentence = format!("the snapshot up to {} has not been received completely", snapshot.last);
             return Err(StorageError::Contract(sentence));
         };

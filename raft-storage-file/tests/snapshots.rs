@@ -164,6 +164,24 @@ fn damage_anywhere_in_a_snapshot_is_reported_with_the_file() {
 }
 
 #[test]
+fn a_snapshot_that_is_received_again_replaces_its_damaged_copy() {
+    let disk = SimulatedDisk::new();
+    let storage = open(&disk);
+    let (snapshot, mut scrubber) = (receive(&storage, 1, 10).unwrap(), storage.scrubber().unwrap());
+    disk.damage(&snapshot_file(&disk), |bytes| bytes[5000] ^= 1);
+    assert!(scrubber.check(u64::MAX).unwrap().damage.is_some());
+    assert_eq!(block_on(storage.receive_chunk(&snapshot, 0, Bytes::new())).unwrap(), 0);
+    block_on(storage.receive_chunk(&snapshot, 0, content(1).into())).unwrap();
+    block_on(storage.finish_receive(&snapshot)).unwrap();
+    assert_eq!(read(&storage, 1).unwrap(), content(1), "the node restores it before the adoption");
+    block_on(storage.adopt_received(&snapshot)).unwrap();
+    assert_eq!(scrubber.check(u64::MAX).unwrap().damage, None);
+    let storage = open(&disk.crash(Unflushed::Dropped));
+    assert_eq!(block_on(storage.recover()).unwrap(), Some(snapshot));
+    assert_eq!(read(&storage, 1).unwrap(), content(1));
+}
+
+#[test]
 fn snapshots_of_another_node_or_a_newer_format_are_rejected() {
     let disk = SimulatedDisk::new();
     write(&open(&disk), 1, 10).unwrap();

@@ -11,7 +11,8 @@ use super::counters::run;
 fn automation_does_no_harm_where_the_store_and_faults_meet() {
     let mut coverage = Coverage::default();
     // In seed 112, the volume of the snapshots is the last to report that it has space again.
-    for seed in (6..12).chain([112]) {
+    // In seed 771, both a database and the snapshot that it came from are damaged.
+    for seed in (6..12).chain([112, 771]) {
         coverage.add(&run(FIRST_SEED_WITH_STORE + seed).unwrap_or_else(|it| panic!("{it}")).0.coverage);
     }
     assert_eq!(coverage.below(&[("databases found damaged", 1)]), Vec::<String>::new());
