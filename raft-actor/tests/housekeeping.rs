@@ -219,13 +219,24 @@ fn a_write_that_lacks_its_quorum_at_the_start_of_a_turn_still_gets_its_result() 
 
 #[test]
 fn a_leader_with_a_queue_of_slow_commands_hands_over_for_its_turn() {
+    take_a_turn_beside_slow_writes(true, |test| test.first_leader);
+}
+
+#[test]
+fn slow_forwarded_writes_get_their_results_when_the_leader_takes_its_turn() {
+    for skips_panics in [false, true] {
+        take_a_turn_beside_slow_writes(skips_panics, |test| test.follower(0));
+    }
+}
+
+fn take_a_turn_beside_slow_writes(skips_panics: bool, writer: fn(&Test) -> NodeId) {
     simulate(0, async |simulator| {
-        let test = Test::start(simulator, 3, |config| config.skip_panics = Some(true)).await;
+        let test = Test::start(simulator, 3, |config| config.skip_panics = Some(skips_panics)).await;
         let (leader, is_done) = (test.cluster.node(test.first_leader), Cell::new(false));
         // The leader admits little work at a time, so only long commands outlast the time for a transfer.
         let writers = (0..4).map(async |_| {
             while !is_done.get() {
-                leader.write(SLOW_COMMAND).await.unwrap();
+                test.cluster.node(writer(&test)).write(SLOW_COMMAND).await.unwrap();
             }
         });
         let snapshot = async {

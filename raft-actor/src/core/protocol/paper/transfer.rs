@@ -102,12 +102,13 @@ impl Protocol {
         let to_apply = if is_planned { last } else { self.commit_index.min(self.log.flushed()) };
         let to_apply = to_apply.max(self.last_to_record());
         let has_answered = self.applied_index >= to_apply || !self.can_serve();
-        // The successor would begin the same command anew, and its clients would get no response.
-        let is_applying = is_planned && self.is_applying_first() && !self.applying.is_housekeeping;
+        // After an election, other nodes soon stop waiting for the responses to their forwarded writes.
+        let has_backlog = self.has_backlog_through(last) && !self.has_lost_state;
+        let is_applying = is_planned && has_backlog && !self.applying.is_housekeeping;
         let RoleState::Leader(leadership) = &mut self.role else { return };
         let Some(transfer) = &mut leadership.transfer else { return };
         if is_applying {
-            // Without new writes, the queue ends. But those writes then also wait for the successor to apply
+            // Without new writes, the queue ends. But those writes may also wait for the successor to apply
             // the same commands, so a long command is not worth waiting for.
             let since = self.applying.timed.map_or(now, |(_, since)| since);
             let limit = self.config.request_timeout;
