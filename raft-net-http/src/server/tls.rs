@@ -1,7 +1,5 @@
 //! An HTTP server with TLS. The one of actix-web would also offer HTTP/2, which links can't use.
 
-mod app_config;
-
 use std::{cell::Cell, io, net::TcpListener, rc::Rc, sync::Arc, time::Duration};
 
 use actix_http::HttpService;
@@ -9,7 +7,7 @@ use actix_service::{IntoServiceFactory, ServiceFactoryExt, map_config};
 use actix_web::{
     App, Error,
     body::MessageBody,
-    dev::{Extensions, Server, ServiceFactory, ServiceRequest, ServiceResponse, fn_service},
+    dev::{AppConfig, Extensions, Server, ServiceFactory, ServiceRequest, ServiceResponse, fn_service},
     rt::net::TcpStream,
 };
 use tokio_rustls::server::TlsStream;
@@ -86,7 +84,7 @@ impl Tls {
             let handed: Rc<Cell<Option<Ticket>>> = Rc::default();
             let (admission, received) = (admission.clone(), handed.clone());
             let app = app().into_factory().map_err(|error: Error| error.error_response());
-            let config = move |()| app_config::for_https(address);
+            let config = move |()| AppConfig::new(address).with_secure(true);
             let stopping = stopping.clone();
             let stop_requested = move || {
                 let stopping = stopping.clone();
