@@ -165,6 +165,23 @@ async fn a_damaged_snapshot_is_reported_until_it_is_replaced() {
 }
 
 #[tokio::test]
+async fn a_snapshot_that_is_received_again_replaces_its_damaged_copy() {
+    let directory = tempfile::tempdir().unwrap();
+    let snapshots = open_snapshots(directory.path());
+    let snapshot = snapshots.write(describe(1, 10, 0), view(SECRET)).await.unwrap();
+    let mut scrubber = snapshots.scrubber().unwrap();
+    damage_secret(directory.path());
+    assert!(scrub(&mut *scrubber).damage.is_some());
+    snapshots.receive_chunk(&snapshot, 0, SECRET.into()).await.unwrap();
+    snapshots.finish_receive(&snapshot).await.unwrap();
+    let mut content = Vec::new();
+    snapshots.open(1).await.unwrap().read_to_end(&mut content).unwrap();
+    assert_eq!(content, SECRET);
+    snapshots.adopt_received(&snapshot).await.unwrap();
+    assert_eq!(scrub(&mut *scrubber).damage, None);
+}
+
+#[tokio::test]
 async fn a_damaged_file_does_not_open() {
     let directory = tempfile::tempdir().unwrap();
     append(&mut open_log(directory.path()), 1, SECRET).await.unwrap();

@@ -106,7 +106,7 @@ impl SnapshotStorage for RedbSnapshots {
     async fn finish_receive(&self, meta: &SnapshotMeta) -> Result<(), StorageError> {
         let (id, complete) = (meta.id, Stage::Receiving { bytes: meta.size_bytes });
         let finished = self.change(move |catalog| {
-            match catalog.iter_mut().find(|it| it.meta.id == id) {
+            match catalog.iter_mut().rfind(|it| it.meta.id == id) {
                 Some(snapshot) if snapshot.stage == complete => snapshot.stage = Stage::SetAside,
                 Some(Snapshot { stage: Stage::SetAside | Stage::Normal, .. }) => {}
                 _ => return broken_contract("the snapshot is incomplete"),
@@ -119,12 +119,11 @@ impl SnapshotStorage for RedbSnapshots {
     async fn adopt_received(&self, meta: &SnapshotMeta) -> Result<(), StorageError> {
         let id = meta.id;
         let adopted = self.change(move |catalog| {
-            match catalog.iter_mut().find(|it| it.meta.id == id) {
-                Some(Snapshot { stage: stage @ (Stage::SetAside | Stage::Normal), .. }) => {
-                    *stage = Stage::Normal;
-                }
-                _ => return broken_contract("the snapshot was not received"),
-            }
+            let Some(copy) = last_complete(catalog, id).cloned() else {
+                return broken_contract("the snapshot was not received");
+            };
+            catalog.retain(|it| it.meta.id != id);
+            catalog.push(Snapshot { stage: Stage::Normal, ..copy });
             Ok(())
         });
         adopted.await
@@ -188,8 +187,12 @@ fn newest(catalog: &[Snapshot]) -> Option<&Snapshot> {
 }
 
 fn find_complete(transaction: &ReadTransaction, id: u64) -> Result<Option<Snapshot>, AnyError> {
-    let is_complete = |it: &Snapshot| matches!(it.stage, Stage::SetAside | Stage::Normal);
-    Ok(catalog(transaction)?.into_iter().find(|it| it.meta.id == id).filter(is_complete))
+    Ok(last_complete(&catalog(transaction)?, id).cloned())
+}
+
+/// A snapshot that is received again follows its old copy, which may be damaged.
+fn last_complete(catalog: &[Snapshot], id: u64) -> Option<&Snapshot> {
+    catalog.iter().rfind(|it| it.meta.id == id && matches!(it.stage, Stage::SetAside | Stage::Normal))
 }
 
 /// Also deletes the chunks of the snapshots that `change` removes.
@@ -234,7 +237,8 @@ fn receive(
     offset: u64,
     data: &[u8],
 ) -> Result<u64, AnyError> {
-    let place = catalog.iter().position(|it| it.meta.id == new.meta.id).unwrap_or_else(|| {
+    let is_same = |it: &Snapshot| it.meta.id == new.meta.id && it.stage != Stage::Normal;
+    let place = catalog.iter().position(is_same).unwrap_or_else(|| {
         catalog.retain(|it| it.stage == Stage::Normal);
         catalog.push(new);
         catalog.len() - 1
