@@ -33,9 +33,6 @@ use crate::{
     types::ClusterId,
 };
 
-/// Operators filter the log by this name.
-pub const LOG_TARGET: &str = "raft_net_http::backups";
-
 /// The running backups of one node.
 #[derive(Clone)]
 pub struct Backups {

@@ -46,7 +46,6 @@ pub mod backup {
 }
 
 pub mod backups {
-    pub use crate::backups::LOG_TARGET;
     pub use crate::backups::{
         Backups,
         archive::reader::{Archive, Check, Origin, Playback},

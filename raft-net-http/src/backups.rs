@@ -13,5 +13,3 @@ pub(crate) mod location;
 pub(crate) mod place;
 #[cfg(feature = "s3")]
 mod secrets;
-
-pub(crate) use raft_actor::internal::backups::LOG_TARGET;

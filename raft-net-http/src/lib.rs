@@ -21,8 +21,6 @@
 //! Links have no queue, and lost messages are not repeated. If a link breaks, the sender gets an error and
 //! opens a new link. Then it sends what the other node still needs.
 
-// Users' log filters name modules without their layer, as in `raft_net_http::transport`. So a file in the
-// directory of a layer sets its own `LOG_TARGET`.
 pub mod api;
 mod auth;
 mod backups;

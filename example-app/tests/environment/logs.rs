@@ -63,7 +63,7 @@ fn a_reader_that_resumes_learns_of_the_gap_and_gets_the_last_line() {
     while !lines.recv_timeout(TIMEOUT).unwrap().contains("log lines, because standard error did not accept") {
     }
     assert_eq!(cluster.signal(1, "TERM").code(), Some(0));
-    assert!(lines.iter().any(|line| line.ends_with("raft_net_http::run: stopped")));
+    assert!(lines.iter().any(|line| line.ends_with("raft_net_http::server::exit: stopped")));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Pins what programs rely on: flags, settings, routes, metrics, log targets and exit codes.
+//! Pins what programs rely on: flags, settings, routes, metrics and exit codes.
 
 mod exit_codes;
 mod routes;
@@ -81,20 +81,4 @@ fn metrics_are_pinned() {
     assert!(text.contains("\nraft_info{"), "{text}");
     let facts = metrics.iter().map(|(name, kind, labels)| format!("{name} {kind} {labels:?}"));
     pins::check("tests/interface/metrics.txt", facts);
-}
-
-#[test]
-fn roles_and_rejections_keep_their_log_targets() {
-    let mut cluster = Cluster::growing(PROGRAM, 1, 1);
-    // Node 2 starts with another member list, so node 1 rejects it.
-    cluster.first_members = 2;
-    cluster.start(2);
-    for (node, target, message) in [
-        (1, "raft_actor::actors::consensus", "new role"),
-        (1, "raft_actor::actors::peers", "rejected another node"),
-        (2, "raft_actor::actors::peers", "another node rejects this one"),
-    ] {
-        wait_until(Duration::from_secs(60), message, || cluster.log(node).contains(message));
-        cluster.wait_for_log(node, &format!(" {target}: {message}"));
-    }
 }

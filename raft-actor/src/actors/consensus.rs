@@ -54,9 +54,6 @@ use crate::{
     types::{LogIndex, NodeId, Role, Time},
 };
 
-/// Users' log filters name this target.
-const LOG_TARGET: &str = module_path!();
-
 pub(crate) struct Consensus {
     raft: Raft,
     machine_type: &'static MachineType,

@@ -3,7 +3,6 @@
 use std::{collections::BTreeSet, io};
 
 use super::{
-    LOG_TARGET,
     archive::state::Wanted,
     catalog::{Catalog, History, Saved, list_backups, unless_foreign},
     destination::{Content, Files},
@@ -60,7 +59,7 @@ impl Attempt<'_> {
         for Saved { name, .. } in catalog.take(self.cluster, members).backups.into_iter().rev() {
             match self.verify(&name).await {
                 Ok(_) => return Ok(Some(name)),
-                Err(error) => tracing::warn!(target: LOG_TARGET, to = self.to(), %error, "ignoring a backup"),
+                Err(error) => tracing::warn!(to = self.to(), %error, "ignoring a backup"),
             }
         }
         Ok(None)
@@ -124,7 +123,7 @@ impl Attempt<'_> {
             None => "the destination had no backup of the current backup_interval",
         };
         let to: String = self.to();
-        tracing::info!(target: LOG_TARGET, to, file, bytes, reason, "saved and verified a backup");
+        tracing::info!(to, file, bytes, reason, "saved and verified a backup");
         (self.report)(format!("saves the backup {file}, because {reason}"));
         Ok(name)
     }
@@ -223,7 +222,7 @@ impl Attempt<'_> {
         }
         if files > 0 {
             let reason = "they end before the oldest backup";
-            tracing::info!(target: LOG_TARGET, files, reason, "deleted files of the log archive");
+            tracing::info!(files, reason, "deleted files of the log archive");
         }
         Ok(())
     }
@@ -248,7 +247,7 @@ impl Attempt<'_> {
                 if self.interval_of(name.seconds) == self.interval_of(self.now) {
                     return Err(error);
                 }
-                tracing::warn!(target: LOG_TARGET, to = self.to(), %error, "leaving a backup unverified");
+                tracing::warn!(to = self.to(), %error, "leaving a backup unverified");
                 self.memory.unverified = None;
                 return Ok(());
             }
@@ -262,7 +261,7 @@ impl Attempt<'_> {
     async fn delete(&self, name: &Name, reason: &str) -> io::Result<()> {
         let file: String = name.to_string();
         self.files.destination.delete(&file).await?;
-        tracing::info!(target: LOG_TARGET, to = self.to(), file, reason, "deleted a backup");
+        tracing::info!(to = self.to(), file, reason, "deleted a backup");
         (self.report)(format!("deletes the backup {file}, because {reason}"));
         Ok(())
     }

@@ -2,7 +2,6 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use super::LOG_TARGET;
 use crate::{
     status::{Alarm, problems::ProblemKind},
     types::Time,
@@ -57,7 +56,7 @@ impl Progress {
     pub(super) fn settle(&self, newest: Option<u64>, retention_error: Option<String>) {
         let mut state = self.state();
         if let Some(error) = retention_error.as_ref().filter(|_| state.retention_error.is_none()) {
-            tracing::warn!(target: LOG_TARGET, error, "cannot delete old backups");
+            tracing::warn!(error, "cannot delete old backups");
         }
         let local_notice = state.local_notice.take();
         *state = State { newest, retention_error, local_notice, ..State::default() };
@@ -66,7 +65,7 @@ impl Progress {
     pub(super) fn set_local_notice(&self, notice: Option<String>) {
         let before = std::mem::replace(&mut self.state().local_notice, notice.clone());
         if let (None, Some(notice)) = (before, notice) {
-            tracing::warn!(target: LOG_TARGET, "{notice}");
+            tracing::warn!("{notice}");
         }
     }
 

@@ -6,7 +6,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use super::{
-    Backups, LOG_TARGET,
+    Backups,
     archive::state::Wanted,
     attempt::{Attempt, Memory},
     destination::Files,
@@ -167,7 +167,7 @@ impl Scheduler {
                     pause = RETRY_MAX.min(self.schedule.interval);
                 }
                 let to: String = self.files.destination.to_string();
-                tracing::warn!(target: LOG_TARGET, to, %error, backoff = ?pause, "cannot save a backup");
+                tracing::warn!(to, %error, backoff = ?pause, "cannot save a backup");
                 let cause = format!("the last attempt to save it to {to} has failed ({error})");
                 progress.fail(cause, pace.done != Some(interval));
             }

@@ -14,9 +14,6 @@ use crate::{
     types::{LogIndex, NodeId},
 };
 
-/// Users' log filters name this target.
-const LOG_TARGET: &str = "raft_net_http::join";
-
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
 const NEEDS_OPERATOR: &str = "the leader lacks `self_repair`, or it needs the setting `join` to be sure that \
@@ -104,7 +101,6 @@ fn combine(responses: Vec<Admission>) -> Admission {
 pub(super) fn log_wait(node: NodeId, self_repair: bool) {
     let awaited = if self_repair { "a running cluster" } else { "`raftctl member add`" };
     tracing::info!(
-        target: LOG_TARGET,
         %node, "this node is empty, so it waits for {awaited}; {FIRST_START}; a program with several groups \
                 or without admin routes needs one start with `--join=false` instead"
     );
@@ -114,17 +110,15 @@ fn log(Status { id: node, addresses, .. }: &Status, admission: &Admission) {
     let printable = |cause: &str| cause.replace(char::is_control, " ");
     match admission {
         Admission::Member => tracing::info!(
-            target: LOG_TARGET,
             %node, address = addresses.get(node), "this node is a member, and waits for the leader to connect"
         ),
         Admission::NotYet(cause) => {
             let cause = printable(cause);
-            tracing::warn!(target: LOG_TARGET, %node, "this node can't join yet: {cause}; {FIRST_START}");
+            tracing::warn!(%node, "this node can't join yet: {cause}; {FIRST_START}");
         }
         Admission::Never(cause) => {
             let cause = printable(cause);
             tracing::error!(
-                target: LOG_TARGET,
                 %node, "this node stops asking to join until its next start: {cause}"
             );
         }

@@ -50,9 +50,6 @@ use crate::{
     types::{GroupId, HardState, LogId, LogIndex, NodeId, Term},
 };
 
-/// Log filters of released programs name this target.
-const LOG_TARGET: &str = "raft_actor::node::builder";
-
 /// Maximum number of messages that wait for one peer. Further messages are dropped until the peer accepts
 /// some.
 const TO_REPLICATOR_MAX: usize = 8192;
@@ -206,7 +203,7 @@ impl Parts {
         let accepted: Option<&String> = self.config.accept_build.as_ref();
         let is_accepted: bool = accepted.is_some_and(|it| it.eq_ignore_ascii_case(&build_id()));
         if is_accepted {
-            tracing::warn!(target: LOG_TARGET, "`accept_build` lets this build change acknowledged results");
+            tracing::warn!("`accept_build` lets this build change acknowledged results");
         }
         is_accepted
     }
@@ -215,13 +212,11 @@ impl Parts {
         let id: NodeId = self.id;
         if has_lost_state {
             tracing::warn!(
-                target: LOG_TARGET,
                 node = %id,
                 "the state is lost or too new: this node needs a snapshot"
             );
         }
         tracing::info!(
-            target: LOG_TARGET,
             node = %id,
             term = %raft.term(),
             last = %raft.last_log_id(),
@@ -231,7 +226,6 @@ impl Parts {
         );
         if let Some(fence) = raft.fence().filter(|_| !raft.has_yielded()) {
             tracing::warn!(
-                target: LOG_TARGET,
                 node = %id,
                 %fence,
                 "the log was repaired: this node does not vote until its log has an entry from a newer leader"
@@ -242,7 +236,6 @@ impl Parts {
             for (node, address) in self.members.iter().filter(|(node, _)| !raft.membership().contains(*node))
             {
                 tracing::warn!(
-                    target: LOG_TARGET,
                     node = %id,
                     "`members` lists node {node}, which is not a member according to the log; to add it, \
                      start it with an empty directory and `join`, and run `raftctl member add {node} \

@@ -10,9 +10,6 @@ use crate::{
     types::ClusterTime,
 };
 
-/// Users' log filters name this target.
-pub(super) const LOG_TARGET: &str = "raft_actor::sessions::table";
-
 /// Takes the place of the output of a skipped write. No MessagePack value begins with the first byte.
 pub const SKIPPED: &[u8] = b"\xc1\xffraft-actor:skipped";
 

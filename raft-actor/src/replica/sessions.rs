@@ -15,7 +15,7 @@ use super::{
         stored::{IN_SNAPSHOT, ReceiptReader, close_section, malformed, open_section},
         table::KeyTable,
     },
-    outcome::{Earlier, LOG_TARGET, SKIPPED, explain_output},
+    outcome::{Earlier, SKIPPED, explain_output},
 };
 use crate::{
     error::SessionError,
@@ -161,7 +161,7 @@ const WRONG: &str = "the sessions in the database are inconsistent";
 fn log_lost_output(WriteId { session, sequence, .. }: WriteId, reason: &str) {
     // The reason can quote a client's text, so it is escaped.
     tracing::warn!(
-        target: LOG_TARGET, %session, sequence, ?reason,
+        %session, sequence, ?reason,
         "a write was applied, but a retry cannot return its output"
     );
 }

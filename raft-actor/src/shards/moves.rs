@@ -32,8 +32,6 @@ use crate::{
     types::{GroupId, LogIndex, ShardId},
 };
 
-/// Users' log filters name this target.
-const LOG_TARGET: &str = "raft_actor::shards::migration";
 pub(super) struct Migrations {
     pub(super) router: Arc<Router>,
     pub(super) replica: Replica,
@@ -58,7 +56,7 @@ impl Migrations {
                     self.arrivals.note_error(self.replica.group(), &error);
                     if logged.replace(error.clone()).as_ref() != Some(&error) {
                         tracing::warn!(
-                            target: LOG_TARGET, %error, "cannot update the shards of this group; retrying"
+                            %error, "cannot update the shards of this group; retrying"
                         );
                     }
                     self.leading.sleep(backoff.next(self.router.runtime().random())).await;
@@ -243,7 +241,7 @@ impl Migrations {
         }
         self.step(shard, generation, Step::Open { checksum }).await?;
         tracing::info!(
-            target: LOG_TARGET, %shard, from = %source.owner.group, bytes = bytes.len(), "a shard has arrived"
+            %shard, from = %source.owner.group, bytes = bytes.len(), "a shard has arrived"
         );
         Ok(())
     }

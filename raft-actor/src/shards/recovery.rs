@@ -23,9 +23,6 @@ use crate::{
     types::{GroupId, NodeId, ShardId, Time},
 };
 
-/// Users' log filters name this target.
-const LOG_TARGET: &str = "raft_actor::shards::restore";
-
 /// Returns where a shard must be restored if it is [`missing`]. If its own group is unavailable, it does not
 /// count as missing, so that a caller can send all shards of a backup.
 ///
@@ -151,7 +148,7 @@ pub(super) fn give_up_group(router: &Router, group: GroupId) -> BoxFuture<'_, Re
         }
         router.map_node.write(MapCommand::GiveUp { group, targets }).await?.map_err(MapError::Refused)?;
         tracing::warn!(
-            target: LOG_TARGET, %group, "a group was given up; its shards await their data from a backup"
+            %group, "a group was given up; its shards await their data from a backup"
         );
         Ok(())
     })

@@ -30,9 +30,6 @@ use crate::{
     offline::program::Program, operator_tables, single::start::Machine, storage,
 };
 
-/// Users' log filters name this target.
-const LOG_TARGET: &str = "raft_service::store::error";
-
 /// A [`Service`] that runs the store `S`. Its reads get a [`View`].
 ///
 /// ```
@@ -79,7 +76,7 @@ fn place(settings: &Settings) -> Result<Place, StateMachineError> {
 impl From<StoreError> for Error {
     fn from(error: StoreError) -> Error {
         // The cause can quote paths and stored values, which a client must not see.
-        tracing::error!(target: LOG_TARGET, "a read has failed: {error}");
+        tracing::error!("a read has failed: {error}");
         let message = "this node cannot read its database; use another node, and see the log of this one";
         // The handler may have written before it read.
         ApiError { done: Done::Maybe, ..ApiError::new(ErrorKind::Unavailable, message) }.into()

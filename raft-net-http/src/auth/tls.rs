@@ -43,8 +43,6 @@ use crate::{
     },
 };
 
-const LOG_TARGET: &str = "raft_net_http::tls";
-
 /// How often to look for new certificates.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 
@@ -252,7 +250,6 @@ impl Tls {
                 _ => reason(&error),
             };
             tracing::warn!(
-                target: LOG_TARGET,
                 node = %self.0.node, ?address, "rejected a connection: {words}"
             );
         }
@@ -323,7 +320,7 @@ fn watch(shared: &Weak<Shared>) {
         let error = match tls.reload() {
             Ok(true) => {
                 let public = tls.public().map(|it| it.folder.display().to_string());
-                tracing::info!(target: LOG_TARGET, %node, %folder, public, "uses new certificates");
+                tracing::info!(%node, %folder, public, "uses new certificates");
                 warned = None;
                 None
             }
@@ -332,12 +329,12 @@ fn watch(shared: &Weak<Shared>) {
         };
         // Log each error once. While files are being copied, they may not fit together.
         if let Some(error) = error.as_ref().filter(|error| last_error.as_ref() != Some(*error)) {
-            tracing::warn!(target: LOG_TARGET, %node, "keeps the old certificates: {error}");
+            tracing::warn!(%node, "keeps the old certificates: {error}");
         }
         last_error = error;
         let is_due = warned.is_none_or(|at: Instant| at.elapsed() >= Duration::from_secs(86_400));
         if is_due && let Some(alarm) = tls.expiry().alarm(SystemTime::now()) {
-            tracing::warn!(target: LOG_TARGET, %node, %folder, "{}", alarm.message);
+            tracing::warn!(%node, %folder, "{}", alarm.message);
             warned = Some(Instant::now());
         }
     }

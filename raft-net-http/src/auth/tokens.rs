@@ -23,8 +23,6 @@ use crate::common::{
     next_start::{NextStart, Outlook},
 };
 
-const LOG_TARGET: &str = "raft_net_http::tokens";
-
 /// How often to read the file, and how long an editor has to finish writing it.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -125,7 +123,7 @@ impl Tokens {
             && self.0.log_limit.lock().unwrap_or_else(PoisonError::into_inner).allows(Instant::now())
         {
             let address = request.peer_addr;
-            tracing::warn!(target: LOG_TARGET, ?address, "a caller uses an unknown token");
+            tracing::warn!(?address, "a caller uses an unknown token");
         }
         found
     }
@@ -190,10 +188,10 @@ fn watch(shared: &Weak<Shared>) {
         thread::sleep(READ_INTERVAL);
         last_error = tokens.reload().err();
         if *tokens.0.known.borrow() != old {
-            tracing::info!(target: LOG_TARGET, file = %tokens.0.file.display(), "uses new tokens");
+            tracing::info!(file = %tokens.0.file.display(), "uses new tokens");
         }
         if let Some(error) = &last_error {
-            tracing::warn!(target: LOG_TARGET, "cannot load all tokens: {error}");
+            tracing::warn!("cannot load all tokens: {error}");
         }
     }
 }

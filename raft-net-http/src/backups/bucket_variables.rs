@@ -7,8 +7,6 @@ use object_store::{
     aws::{AmazonS3Builder, AmazonS3ConfigKey},
 };
 
-use super::LOG_TARGET;
-
 /// The variables of each source of credentials, in the library's order. If none is complete, it asks the
 /// metadata service for the role of the machine.
 const SOURCES: [&[&str]; 4] = [
@@ -41,7 +39,7 @@ pub(super) fn configure(
     for (name, value) in variables {
         if IGNORED.contains(&name.as_str()) {
             static WARNING: Once = Once::new();
-            WARNING.call_once(|| tracing::warn!(target: LOG_TARGET, "{name} is ignored: no profile is read"));
+            WARNING.call_once(|| tracing::warn!("{name} is ignored: no profile is read"));
         }
         let Some(key) = key(&name) else { continue };
         // The library would panic.

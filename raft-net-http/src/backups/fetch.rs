@@ -18,7 +18,6 @@ use raft_actor::{
 };
 
 use super::{
-    LOG_TARGET,
     directory::Directory,
     folder::{Folder, UNAVAILABLE, runtime},
     location::Location,
@@ -36,7 +35,7 @@ pub(crate) fn copy_of(url: &str, data: &Path) -> PathBuf {
 
 pub(crate) fn download(url: &str, data: &Path) -> Result<(), String> {
     read_url(url, &|source| {
-        tracing::info!(target: LOG_TARGET, url, "downloading the backup for a restore");
+        tracing::info!(url, "downloading the backup for a restore");
         let directory = Directory::new(data, &format!("{}download", &COPY_PREFIX[1..]));
         let mut pieces = iter::from_fn(|| {
             let mut piece: Vec<u8> = Vec::new();

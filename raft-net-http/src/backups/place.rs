@@ -18,7 +18,7 @@ use futures_util::{
 };
 use raft_actor::{
     entry::SnapshotView,
-    internal::backups::{ARCHIVE, Backups, Content, Destination, LOG_TARGET, Reading, Schedule, Source},
+    internal::backups::{ARCHIVE, Backups, Content, Destination, Reading, Schedule, Source},
     transport::Transport,
     types::ClusterId,
 };
@@ -121,7 +121,7 @@ pub(crate) fn start_backups(
         Ok(Backups::start(*schedule, source, cluster, Arc::new(place), peers))
     };
     start().map_err(|error: &str| {
-        tracing::error!(target: LOG_TARGET, error, "this node saves no scheduled backups");
+        tracing::error!(error, "this node saves no scheduled backups");
         format!("This node saves no scheduled backups: {error}.")
     })
 }

@@ -4,8 +4,6 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 
-const LOG_TARGET: &str = "raft_net_http::endpoint";
-
 /// How many messages about links to log per second. Without a limit, a flood of connections could fill the
 /// disk.
 const LOG_LINES_MAX: u32 = 10;
@@ -22,7 +20,7 @@ impl LogLimit {
         if self.second.is_none_or(|start| now.duration_since(start) >= Duration::from_secs(1)) {
             let skipped = self.lines.saturating_sub(LOG_LINES_MAX);
             if skipped > 0 {
-                warn!(target: LOG_TARGET, "did not log {skipped} more messages about rejected connections");
+                warn!("did not log {skipped} more messages about rejected connections");
             }
             *self = LogLimit { second: Some(now), lines: 0 };
         }

@@ -56,8 +56,6 @@ use crate::{
     wire::{self, FrameLimits, WireError},
 };
 
-const LOG_TARGET: &str = "raft_net_http::endpoint";
-
 /// Why a link has ended. The other node receives this text.
 #[derive(Debug, thiserror::Error)]
 enum LinkEnd {
@@ -302,12 +300,12 @@ impl Endpoint {
     fn log_rejection(&self, from: Option<NodeId>, error: &HandshakeError, request: &HttpRequest) {
         let (node, address) = (self.node, request.peer_addr());
         if !self.links().is_new_rejection(from, error) {
-            debug!(target: LOG_TARGET, %node, ?from, ?address, "rejected a link again: {error}");
+            debug!(%node, ?from, ?address, "rejected a link again: {error}");
         } else if matches!(error, HandshakeError::IdInUse { .. }) {
             let process = Process::read(request.headers()).map(|process| process.id);
-            error!(target: LOG_TARGET, %node, ?from, ?address, ?process, "rejected a link: {error}");
+            error!(%node, ?from, ?address, ?process, "rejected a link: {error}");
         } else {
-            warn!(target: LOG_TARGET, %node, ?from, ?address, "rejected a link: {error}");
+            warn!(%node, ?from, ?address, "rejected a link: {error}");
         }
     }
 
@@ -435,7 +433,7 @@ async fn accept(request: HttpRequest, body: web::Payload, endpoint: web::Data<En
         Err(error) => return rejection(&error),
     };
     if endpoint.links().log_limit.allows(Instant::now()) {
-        info!(target: LOG_TARGET, node = %endpoint.node, peer = %from, ?channel, "accepted a link");
+        info!(node = %endpoint.node, peer = %from, ?channel, "accepted a link");
     }
     rt::spawn(async move {
         let reports = rt::spawn(progress.report(session.clone()));
@@ -464,9 +462,9 @@ async fn close(endpoint: &Endpoint, from: NodeId, session: Session, end: Option<
     match end {
         _ if !may_log => {}
         LinkEnd::Closed | LinkEnd::Replaced(_) | LinkEnd::ShuttingDown => {
-            info!(target: LOG_TARGET, %node, peer = %from, "closed a link: {end}");
+            info!(%node, peer = %from, "closed a link: {end}");
         }
-        _ => warn!(target: LOG_TARGET, %node, peer = %from, "closed a link: {end}"),
+        _ => warn!(%node, peer = %from, "closed a link: {end}"),
     }
     let mut description = end.to_string();
     description.truncate(description.floor_char_boundary(CLOSE_REASON_BYTES_MAX));

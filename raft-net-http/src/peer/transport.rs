@@ -70,8 +70,6 @@ use crate::{
     wire::{self, EncodeError, FrameLimits, VERSION},
 };
 
-const LOG_TARGET: &str = "raft_net_http::transport";
-
 /// Minimum time between two pings. A ping is only sent after a batch of messages.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -457,7 +455,6 @@ impl HttpLink {
             Ok(link) => *self = HttpLink { broken: self.broken, ..link },
             Err(error) => {
                 tracing::warn!(
-                    target: LOG_TARGET,
                     peer = %self.peer, "cannot open a link with the new certificates: {error}"
                 );
                 self.reopen_after = Instant::now() + REOPEN_EVERY;

@@ -39,8 +39,6 @@ use crate::{
     peer::handshake::{LINK_PATH, REQUEST_PATH, STREAM_HEADER},
 };
 
-const LOG_TARGET: &str = "raft_net_http::connections";
-
 /// The routes of orchestrators and load balancers.
 const PROBES: [&str; 2] = ["/livez", "/readyz"];
 
@@ -172,7 +170,7 @@ impl Admission {
         if state.warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
             state.warned = Some(Instant::now());
             drop(state);
-            tracing::warn!(target: LOG_TARGET, "{message}; close some, or raise the limit on open files");
+            tracing::warn!("{message}; close some, or raise the limit on open files");
         }
         Failure(ApiError::new(ErrorKind::Unavailable, format!("{message}; retry later, or use another node")))
     }

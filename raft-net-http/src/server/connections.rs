@@ -10,8 +10,6 @@ use actix_web::{dev::Extensions, rt::net::TcpStream};
 use rustix::net::sockopt;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-const LOG_TARGET: &str = "raft_net_http::connections";
-
 /// How long a client may stop reading a response before its connection is closed.
 #[cfg(target_os = "linux")]
 const STALLED_AFTER_MS: u32 = 10_000;
@@ -27,7 +25,7 @@ pub fn raise_open_files_limit() -> u64 {
     let set = |limit: Option<u64>| setrlimit(Resource::Nofile, Rlimit { current: limit, maximum }).is_ok();
     // macOS reports no maximum, and then rejects a value above its `OPEN_MAX`.
     if current != maximum && !set(maximum) && !set(current.max(Some(10_240))) {
-        tracing::warn!(target: LOG_TARGET, limit = current, "cannot raise the limit on open files");
+        tracing::warn!(limit = current, "cannot raise the limit on open files");
     }
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
@@ -44,7 +42,7 @@ pub(crate) fn close_when_stalled(connection: &dyn Any, _: &mut Extensions) {
             .and_then(|()| sockopt::set_tcp_keepidle(stream, IDLE_MAX))
             .and_then(|()| sockopt::set_socket_keepalive(stream, true))
     {
-        tracing::debug!(target: LOG_TARGET, "cannot limit how long a client may stall: {error}");
+        tracing::debug!("cannot limit how long a client may stall: {error}");
     }
     #[cfg(not(target_os = "linux"))]
     let _ = connection.downcast_ref::<TcpStream>();

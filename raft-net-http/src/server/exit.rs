@@ -13,8 +13,6 @@ use tracing::level_filters::LevelFilter;
 
 use crate::{LogWriter, common::temporary};
 
-const LOG_TARGET: &str = "raft_net_http::run";
-
 /// The exit code if the node could not start, for example because of its configuration, its address or its
 /// data directory. If the process starts again, the same happens until the cause is gone.
 pub const EXIT_REFUSED: u8 = 1;
@@ -66,21 +64,21 @@ pub(crate) fn code_for_refusal(reason: &str) -> u8 {
 pub(super) fn report(message: &str) {
     match LevelFilter::current() {
         LevelFilter::OFF => print(message),
-        _ => tracing::info!(target: LOG_TARGET, "{message}"),
+        _ => tracing::info!("{message}"),
     }
 }
 
 pub(super) fn report_warning(message: &str) {
     match LevelFilter::current() {
         LevelFilter::OFF => print(message),
-        _ => tracing::warn!(target: LOG_TARGET, "{message}"),
+        _ => tracing::warn!("{message}"),
     }
 }
 
 pub(super) fn report_error(message: &str) {
     match LevelFilter::current() {
         LevelFilter::OFF => print(message),
-        _ => tracing::error!(target: LOG_TARGET, "{message}"),
+        _ => tracing::error!("{message}"),
     }
 }
 

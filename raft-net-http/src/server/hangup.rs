@@ -14,8 +14,6 @@ use tokio::{
 use super::signals::{EarlyExit, catch_early_signals};
 use crate::{Tls, Tokens};
 
-const LOG_TARGET: &str = "raft_net_http::run";
-
 static SERVED: Mutex<Vec<Weak<Credentials>>> = Mutex::new(Vec::new());
 
 /// The credentials of a node.
@@ -43,10 +41,10 @@ impl Credentials {
         ];
         for (what, result) in &results {
             match result {
-                Some(Ok(true)) => tracing::info!(target: LOG_TARGET, "SIGHUP: uses new {what}"),
-                Some(Ok(false)) => tracing::info!(target: LOG_TARGET, "SIGHUP: the {what} have not changed"),
+                Some(Ok(true)) => tracing::info!("SIGHUP: uses new {what}"),
+                Some(Ok(false)) => tracing::info!("SIGHUP: the {what} have not changed"),
                 Some(Err(error)) => {
-                    tracing::warn!(target: LOG_TARGET, "SIGHUP: problem with the {what}: {error}")
+                    tracing::warn!("SIGHUP: problem with the {what}: {error}")
                 }
                 None => {}
             }
@@ -76,7 +74,7 @@ pub fn catch_sighup() {
             Err(error) => _ = sender.send(Err(error)),
         });
         if let Err(error) = thread.and_then(|_| installed.recv().unwrap_or(Ok(()))) {
-            tracing::warn!(target: LOG_TARGET, "cannot handle SIGHUP, so it ends the process: {error}");
+            tracing::warn!("cannot handle SIGHUP, so it ends the process: {error}");
         }
     });
 }
@@ -106,7 +104,7 @@ fn install() -> io::Result<(Runtime, Signal)> {
 fn reload_all() {
     let all: Vec<Arc<Credentials>> = served().iter().filter_map(Weak::upgrade).collect();
     if all.iter().filter(|credentials| credentials.reload()).count() == 0 {
-        tracing::info!(target: LOG_TARGET, "SIGHUP: no certificates or tokens are in use");
+        tracing::info!("SIGHUP: no certificates or tokens are in use");
     }
 }
 

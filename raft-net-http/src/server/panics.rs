@@ -18,8 +18,6 @@ use raft_actor_protocol::{ApiError, error::ErrorKind};
 
 use crate::common::{failure::Failure, log_writer::PANIC_CHARS_MAX};
 
-const LOG_TARGET: &str = "raft_net_http::run";
-
 /// The text of a panic can contain secrets, so only the log has it.
 const PANICKED: &str = "the handler of this request has panicked; see the log of the node";
 
@@ -43,7 +41,7 @@ pub(super) fn catch_panics<S: Service<ServiceRequest, Error = Error>>(
 /// Logs a panic, and returns the error for the client.
 pub(crate) fn report_panic(method: &Method, path: &str, panic: &(dyn Any + Send)) -> Failure {
     let text = format!("{:.PANIC_CHARS_MAX$}", panic_message(panic));
-    tracing::error!(target: LOG_TARGET, %method, path, panic = text, "a handler has panicked");
+    tracing::error!(%method, path, panic = text, "a handler has panicked");
     // The handler may have submitted a write.
     Failure(ApiError::new(ErrorKind::Unknown, PANICKED))
 }

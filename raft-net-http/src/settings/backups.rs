@@ -7,7 +7,6 @@ use raft_actor_protocol::{internal::without_mark, is_blank, parse_path};
 
 use super::{Settings, Values};
 use crate::backups::{
-    LOG_TARGET,
     fetch::{as_url, copy_of, download, is_copy, newest_in, on_thread},
     location::Location,
 };
@@ -85,7 +84,7 @@ impl Settings {
             for copy in files.filter(|it| is_copy(&it.file_name().to_string_lossy())) {
                 let (file, reason) = (copy.path().display().to_string(), "the setting `restore` is gone");
                 if fs::remove_file(&file).is_ok() {
-                    tracing::info!(target: LOG_TARGET, file, reason, "deleted a downloaded backup");
+                    tracing::info!(file, reason, "deleted a downloaded backup");
                 }
             }
             return Ok(None);
@@ -93,7 +92,7 @@ impl Settings {
         let Some(url) = as_url(&restore) else {
             return match (!has_data).then(|| newest_in(&Location::Directory(restore.clone()))).flatten() {
                 Some(advice) if self.raft.self_repair => {
-                    tracing::warn!(target: LOG_TARGET, "restore: {advice}");
+                    tracing::warn!("restore: {advice}");
                     Ok(Some(restore))
                 }
                 Some(advice) => Err(format!("restore: {advice}")),
@@ -108,7 +107,7 @@ impl Settings {
                 Err(error) if !has_data && !copy.exists() && !self.raft.self_repair => {
                     return Err(format!("restore: {error}"));
                 }
-                Err(error) => tracing::warn!(target: LOG_TARGET, error, "continuing without a new download"),
+                Err(error) => tracing::warn!(error, "continuing without a new download"),
                 Ok(()) => {}
             }
         }

@@ -348,7 +348,6 @@ impl OpenLog {
             // reached the disk.
             Err(error) => {
                 tracing::error!(
-                    target: "raft_storage_file::file_log",
                     %error,
                     "the log has failed; it rejects all further requests"
                 );

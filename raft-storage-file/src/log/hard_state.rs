@@ -111,7 +111,6 @@ impl HardStateFile {
         for pair in 0..2 {
             if slots[pair * 2] != slots[pair * 2 + 1] {
                 tracing::warn!(
-                    target: "raft_storage_file::hard_state",
                     path = %opened.path.display(),
                     "restoring a damaged copy of term and vote from the other one"
                 );

@@ -241,7 +241,6 @@ impl Preallocator {
             let prepared = PreparedSegment::prepare(&*disk, &path, capacity, is_new, &control);
             prepared.inspect_err(|error| {
                 tracing::warn!(
-                    target: "raft_storage_file::preallocation",
                     %error,
                     "cannot prepare the next segment"
                 );
@@ -253,7 +252,6 @@ impl Preallocator {
             Ok(thread) => Next::InProgress(thread),
             Err(error) => {
                 tracing::warn!(
-                    target: "raft_storage_file::preallocation",
                     %error,
                     "cannot start the thread that prepares the next segment"
                 );

@@ -117,14 +117,12 @@ impl LockedLog {
             if is_from_repair {
                 let aside = put_aside(&*log.folder.disk, &path)?;
                 tracing::warn!(
-                    target: "raft_storage_file::recovery",
                     path = %aside.display(),
                     "renamed an old segment that a repair has replaced"
                 );
                 continue;
             }
             tracing::warn!(
-                target: "raft_storage_file::recovery",
                 path = %path.display(),
                 "removing an old segment that contains no entry of the log"
             );
@@ -256,7 +254,6 @@ fn list_segments(folder: &LogFolder) -> Result<Vec<SegmentName>, StorageError> {
             LogName::Unknown if is_foreign(&name) => {}
             LogName::Unknown => {
                 tracing::warn!(
-                    target: "raft_storage_file::recovery",
                     path = %path.display(),
                     "ignoring an unknown file"
                 )
@@ -434,7 +431,6 @@ impl CheckedLog {
         if let LogEnd::Torn(bytes) = end {
             let segment = store.newest_segment();
             tracing::warn!(
-                target: "raft_storage_file::recovery",
                 path = %segment.path.display(),
                 offset = segment.length,
                 bytes,

@@ -12,9 +12,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{error::StoreError, table::Schema};
 
-/// Users' log filters name this target.
-const LOG_TARGET: &str = "raft_service::store::capacities";
-
 /// Their key in a snapshot: the last possible name of a table.
 pub(super) const CAPACITIES_KEY: &[u8] = "\u{10FFFF}\0\0".as_bytes();
 
@@ -112,7 +109,6 @@ impl Capacities {
             static WARNING: Once = Once::new();
             WARNING.call_once(|| {
                 tracing::warn!(
-                    target: LOG_TARGET,
                     "the queue `{name}` keeps its stored capacity of {events}; call `set_capacity`"
                 );
             });

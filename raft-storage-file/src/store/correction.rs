@@ -15,9 +15,6 @@ use super::{
     transaction::Transaction,
 };
 
-/// Users' log filters name this target.
-const LOG_TARGET: &str = "raft_service::store::correction";
-
 impl Schema {
     /// Returns the table of a correction, and the stored key of its row.
     fn row_of(self, correction: &Correction) -> Result<(&'static dyn AnyTable, Vec<u8>), StoreError> {
@@ -58,5 +55,5 @@ impl Transaction<'_> {
 
 /// Keys and values are the data of users, so they stay out of the node's log.
 pub(super) fn log(index: LogIndex, Correction { caller, table, .. }: &Correction) {
-    tracing::warn!(target: LOG_TARGET, %index, table, caller, "an operator has corrected a row");
+    tracing::warn!(%index, table, caller, "an operator has corrected a row");
 }

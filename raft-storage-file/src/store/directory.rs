@@ -31,9 +31,6 @@ use crate::{
     store_format::{ROWS, Row, verify_table, with_checksum},
 };
 
-/// Users' log filters name this target.
-const LOG_TARGET: &str = "raft_service::store::directory";
-
 /// The [`STORE_FILES`] while they are being written.
 const UNFINISHED: [&str; 2] = ["state.part", "checksums.part"];
 
@@ -142,11 +139,7 @@ impl Directory {
         let (mut builder, verifies) = (redb::Builder::new(), file.needs_verification());
         builder.set_cache_size(self.cache_bytes).set_check_integrity_on_open(verifies);
         if verifies {
-            tracing::info!(
-                target: LOG_TARGET,
-                ?path,
-                "reading the whole database, because it has no current checksums"
-            );
+            tracing::info!(?path, "reading the whole database, because it has no current checksums");
         }
         let redb = builder.create_with_backend(Backend(file.clone(), lock))?;
         if verifies {

@@ -39,9 +39,6 @@ use super::{
 };
 use crate::store_format::Row;
 
-/// Users' log filters name this target.
-const LOG_TARGET: &str = "raft_service::store::machine";
-
 /// redb tracks unflushed commits in memory, and log compaction can be rare.
 const UNFLUSHED_BATCHES_MAX: u32 = 100_000;
 
@@ -545,7 +542,7 @@ impl<S: Store> Backend for StoreMachine<S> {
         };
         self.replace(&records, (old.size().in_pages, is_checked), &old.capacities(), &mut next_row)?;
         self.latest.database.copy_chunk_size(&old);
-        tracing::warn!(target: LOG_TARGET, "this node has replaced the file of its database with a new one");
+        tracing::warn!("this node has replaced the file of its database with a new one");
         Ok(())
     }
 }

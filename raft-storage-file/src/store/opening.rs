@@ -30,9 +30,6 @@ use crate::{
     tools::inspect::{LogContent, inspect},
 };
 
-/// Users' log filters name this target.
-const LOG_TARGET: &str = "raft_service::store::opening";
-
 /// A log that loses entries again sooner suggests a failing disk.
 const REPAIR_INTERVAL_MIN: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -137,7 +134,6 @@ impl Place {
             // note shows that the last run got none.
             Err(error) if error.is_damage() && !trusts && self.has_whole_log() => {
                 tracing::warn!(
-                    target: LOG_TARGET,
                     node = %self.node,
                     "rebuilds its database from the log: {error}"
                 );
@@ -148,7 +144,6 @@ impl Place {
             Err(error) if error.is_damage() => {
                 // The node may replace it from a snapshot of its own, and then has nothing more to report.
                 tracing::warn!(
-                    target: LOG_TARGET,
                     node = %self.node,
                     "starts with a damaged database: {error}"
                 );
@@ -221,7 +216,6 @@ impl Place {
         let dated = self.disk.set_modified(&current, if counts { now } else { Duration::ZERO });
         dated.and_then(|()| self.disk.rename(&current, &put_aside)).map_err(failed("rename", &current))?;
         tracing::warn!(
-            target: LOG_TARGET,
             %node, ?put_aside,
             "self-repair: starts with an empty database, because {problem}"
         );

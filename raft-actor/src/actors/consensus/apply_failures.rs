@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::{Consensus, LOG_TARGET};
+use super::Consensus;
 use crate::{
     actors::messages::ToApplier,
     core::Input,
@@ -37,7 +37,7 @@ impl Consensus {
     ) {
         match mismatch {
             Some(mismatch) => self.result_differs(mismatch, true),
-            None => tracing::error!(target: LOG_TARGET, "{}", self.raft.describe_halt(&failure)),
+            None => tracing::error!("{}", self.raft.describe_halt(&failure)),
         }
         self.reports.metering.meters.apply_failures += 1;
         self.inputs.push(Input::ApplyFailed { failure: failure.clone() });
@@ -46,7 +46,7 @@ impl Consensus {
 
     pub(super) fn result_differs(&mut self, mismatch: Mismatch, halts: bool) {
         if self.raft.mismatch().is_none() {
-            tracing::error!(target: LOG_TARGET, "{}", self.raft.describe_mismatch(mismatch, halts));
+            tracing::error!("{}", self.raft.describe_mismatch(mismatch, halts));
             // The core must know this before the applied entries make a snapshot due.
             self.inputs.insert(0, Input::ResultDiffers { mismatch });
         }
@@ -65,7 +65,7 @@ impl Consensus {
         let Some(decision) = self.raft.decision_at(decided_at) else { return };
         let ApplyFailure { entry, .. } = &decision.failure;
         let (node, index) = (self.raft.id(), entry.index);
-        tracing::warn!(target: LOG_TARGET, %node, "skipping the failed command at index {index}");
+        tracing::warn!(%node, "skipping the failed command at index {index}");
         if let Some(last) = self.last_failure.as_mut().filter(|last| last.failure.entry == *entry) {
             last.is_skipped = true;
         }

@@ -1,6 +1,6 @@
 //! What the consensus actor knows of a database that the state machine lets the node watch.
 
-use super::{Consensus, LOG_TARGET};
+use super::Consensus;
 use crate::{
     actors::messages::{DAMAGED_DATABASE, DatabaseProblems},
     core::Input,
@@ -61,7 +61,7 @@ impl Consensus {
              gets a new copy from the leader by itself; if no other node has an intact copy, restart this \
              one, and restore a backup only if that does not help"
         );
-        tracing::error!(target: LOG_TARGET, %node, "{damage}");
+        tracing::error!(%node, "{damage}");
         self.database.damage = Some(damage);
         self.inputs.push(Input::StateLost);
     }

@@ -1,6 +1,6 @@
 //! How the consensus actor carries out the effects of the core.
 
-use super::{Consensus, LOG_TARGET, reports};
+use super::{Consensus, reports};
 use crate::{
     actors::messages::{ToApplier, ToLogStore, ToSnapshotter},
     core::Effect,
@@ -86,12 +86,12 @@ impl Consensus {
     }
 
     pub(super) fn log_repair(&self, action: &str) {
-        tracing::warn!(target: LOG_TARGET, node = %self.raft.id(), "self-repair: this node {action}");
+        tracing::warn!(node = %self.raft.id(), "self-repair: this node {action}");
     }
 
     fn log_lifted_fence(&self, fence: Term) {
         let node = self.raft.id();
-        tracing::info!(target: LOG_TARGET, %node, %fence, "the log is complete; this node votes again");
+        tracing::info!(%node, %fence, "the log is complete; this node votes again");
     }
 
     fn send_to_snapshotter(&self, message: ToSnapshotter) {
@@ -120,7 +120,6 @@ impl Consensus {
 
     fn role_changed(&mut self, role: Role, term: Term, leader: Option<NodeId>, now: Time) {
         tracing::info!(
-            target: LOG_TARGET,
             node = %self.raft.id(), %term, %role, leader = leader.map(|node| node.0), "new role"
         );
         self.reports.metering.role_changed(role, term, leader);
@@ -139,7 +138,7 @@ impl Consensus {
             (self.raft.id(), self.raft.membership(), self.raft.membership_log_id());
         let (voters, outgoing, learners) =
             (membership.voters(), membership.outgoing(), membership.learners());
-        tracing::info!(target: LOG_TARGET, %node, %log_id, ?voters, ?outgoing, ?learners, "new members");
+        tracing::info!(%node, %log_id, ?voters, ?outgoing, ?learners, "new members");
         self.peers.follow_members(&self.raft);
         self.peers.rejections.clear();
         if let Some(error) = membership.role_mismatch(node, self.machine_type.is_witness) {

@@ -15,7 +15,7 @@ use self::health_check::Verdict;
 pub(super) use self::health_check::{DigestsRequest, DigestsResponse};
 pub(crate) use self::signals::TurnSignals;
 pub(super) use self::turns::Turns;
-use super::{Consensus, LOG_TARGET};
+use super::Consensus;
 use crate::{
     actors::messages::{DigestReply, IfLarge, Job, ToApplier},
     core::Input,
@@ -63,7 +63,7 @@ impl Consensus {
         let digests = &self.reports.digests.recent;
         if let Some(transfer) = self.turns.transfer(digests, &self.raft, &mut self.peers, now) {
             let node = self.raft.id();
-            tracing::info!(target: LOG_TARGET, %node, "transfers leadership for housekeeping");
+            tracing::info!(%node, "transfers leadership for housekeeping");
             self.reports.metering.meters.planned_transfers += 1;
             self.inputs.push(transfer);
         }

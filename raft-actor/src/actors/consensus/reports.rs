@@ -7,7 +7,6 @@ mod storage_warnings;
 use std::sync::Arc;
 
 use self::{digests::Digests, metering::Metering, storage_warnings::StorageWarnings};
-use super::LOG_TARGET;
 use crate::{
     config::Config,
     core::{Effects, Input, Raft},
@@ -59,11 +58,11 @@ impl Reports {
         let (node, stalled_for) = (raft.id(), raft.disk_stalled_for(now));
         match stalled_for {
             Some(silent_for) if !self.disk_is_stalled => {
-                tracing::warn!(target: LOG_TARGET, %node, ?silent_for, "the disk does not respond");
+                tracing::warn!(%node, ?silent_for, "the disk does not respond");
                 self.events.publish(now, EventKind::DiskStalled { silent_for });
             }
             None if self.disk_is_stalled => {
-                tracing::warn!(target: LOG_TARGET, %node, "the disk responds again");
+                tracing::warn!(%node, "the disk responds again");
                 self.events.publish(now, EventKind::DiskRecovered);
             }
             _ => {}
@@ -76,9 +75,9 @@ impl Reports {
         let (node, stalled_for) = (raft.id(), raft.apply_stalled_for(now));
         match (std::mem::replace(&mut self.apply_is_stalled, stalled_for.is_some()), stalled_for) {
             (false, Some(silent_for)) => {
-                tracing::warn!(target: LOG_TARGET, %node, ?silent_for, "the state machine hangs")
+                tracing::warn!(%node, ?silent_for, "the state machine hangs")
             }
-            (true, None) => tracing::warn!(target: LOG_TARGET, %node, "the state machine responds again"),
+            (true, None) => tracing::warn!(%node, "the state machine responds again"),
             _ => {}
         }
     }
@@ -89,7 +88,6 @@ impl Reports {
             std::mem::replace(&mut self.needs_snapshots, raft.snapshot_needs().needs_snapshots);
         if self.needs_snapshots && !was_logged {
             tracing::warn!(
-                target: LOG_TARGET,
                 node = %raft.id(),
                 "the log has exceeded `snapshot_entries` or `snapshot_bytes`, but this node takes no \
                  snapshots; implement `snapshot` and `restore`, and give the node a snapshot storage"
@@ -100,7 +98,6 @@ impl Reports {
 
 pub(super) fn log_fenced_peer(raft: &Raft, peer: NodeId) {
     tracing::error!(
-        target: LOG_TARGET,
         node = %raft.id(),
         "node {peer} has lost log entries that it had acknowledged; it catches up by itself, and does \
          not vote until then; see the log messages of node {peer} for what to do"
@@ -112,7 +109,6 @@ pub(super) fn log_lost_entries(raft: &Raft, leader: NodeId, acknowledged: LogInd
     let (node, last) = (raft.id(), raft.last_log_id().index);
     if fenced {
         tracing::error!(
-            target: LOG_TARGET,
             %node,
             "this node has lost log entries that it had acknowledged: its log ends at {last}, but node \
              {leader} has its acknowledgement of entry {acknowledged}; if the data directory is an old \
@@ -121,7 +117,6 @@ pub(super) fn log_lost_entries(raft: &Raft, leader: NodeId, acknowledged: LogInd
         );
     } else {
         tracing::error!(
-            target: LOG_TARGET,
             %node,
             "node {leader} reports that this node has acknowledged entry {acknowledged}, but the log \
              ends at {last}, and no entry was lost since the node started; a new election resolves this"
@@ -135,7 +130,6 @@ pub(super) fn log_absent_learner(raft: &Raft, peer: NodeId) {
     let has_no_vote = members.contains(peer) && !members.voters_and_pending().contains(&peer);
     if has_no_vote && raft.is_main_group() && raft.leader() == Some(raft.id()) {
         tracing::info!(
-            target: LOG_TARGET,
             node = %raft.id(), %peer,
             "a learner is unreachable; `raftctl health` says whether the cluster needs it"
         );

@@ -110,7 +110,7 @@ impl UnusableData {
             id.index
         );
         if self.logged != id {
-            tracing::error!(target: "raft_actor::actors::unusable", "{error}");
+            tracing::error!("{error}");
             self.logged = id;
         }
         self.error = Some((id.index, error));
@@ -129,7 +129,7 @@ impl UnusableData {
             snapshot.last
         );
         if self.logged != snapshot.last {
-            tracing::error!(target: "raft_actor::actors::unusable", "{error}");
+            tracing::error!("{error}");
             self.logged = snapshot.last;
         }
         self.error = Some((raft.commit_index().next(), error));
@@ -145,7 +145,7 @@ impl UnusableData {
              data; if the leader runs a newer version, upgrade node {node}; until then, it tries again from \
              time to time"
         );
-        tracing::error!(target: "raft_actor::actors::unusable", "{error}");
+        tracing::error!("{error}");
         self.error = Some((raft.commit_index().next(), error));
     }
 
@@ -155,7 +155,7 @@ impl UnusableData {
             "the disk of node {node} has no space for the leader's snapshot of {bytes} bytes ({reason}); \
              free some space or enlarge the volume, and the node catches up by itself"
         );
-        tracing::error!(target: "raft_actor::actors::unusable", "{error}");
+        tracing::error!("{error}");
         self.error = Some((raft.commit_index().next(), error));
     }
 

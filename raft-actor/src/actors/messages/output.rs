@@ -21,9 +21,6 @@ use crate::{
     types::LogId,
 };
 
-/// Log filters of released programs name this target.
-const LOG_TARGET: &str = "raft_actor::actors::messages::waiter";
-
 /// The result of a write: its log ID and output, or an error.
 pub(crate) type WriteResult<O> = Result<(LogId, O), WriteError>;
 
@@ -242,7 +239,6 @@ fn decode<O: Serialize + DeserializeOwned>(encoding: Encoding, result: WriteResu
 /// Logs why the output of an applied write can't reach its client. The error has no field for the reason.
 pub(super) fn lost_output(verb: &str, error: &StateMachineError) -> WriteError {
     tracing::warn!(
-        target: LOG_TARGET,
         reason = ?error.to_string(),
         "a forwarded write was applied, but this node cannot {verb} its output; if postcard does not support \
          the type, set `ENCODING` to `Encoding::MessagePack`"

@@ -14,7 +14,6 @@ use super::{
 };
 use crate::{
     backups::{
-        LOG_TARGET,
         catalog::{Catalog, History, list_archive, list_backups},
         destination::{Files, Found, header},
         lineage::is_unrecorded,
@@ -66,7 +65,7 @@ impl Surveys {
             let Some(error) = error else { continue };
             if before.is_none() {
                 let to: String = files.destination.to_string();
-                tracing::warn!(target: LOG_TARGET, to, error, "cannot check the log archive");
+                tracing::warn!(to, error, "cannot check the log archive");
             }
             archiver.state().needs_survey = true;
             let pause: Duration = archiver.state().interval.min(RETRY_MAX);

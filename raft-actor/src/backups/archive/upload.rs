@@ -20,10 +20,7 @@ use super::{
     timeline::Mark,
 };
 use crate::{
-    backups::{
-        LOG_TARGET,
-        destination::{Content, Files},
-    },
+    backups::destination::{Content, Files},
     node::archive::AppliedEntries,
     runtime::{sleep, until},
     shutdown::ActorGuard,
@@ -93,7 +90,6 @@ pub(super) async fn run(archiver: Arc<Archiver>, files: Files, _guard: ActorGuar
         let (first, error) =
             (state.position().next(), state.error.as_deref().unwrap_or("it has not responded"));
         tracing::warn!(
-            target: LOG_TARGET,
             to,
             error,
             "the node stops, but has not archived its entries from {first} to {last}; it saves them at its \
@@ -135,7 +131,7 @@ impl Upload<'_> {
         let before: Option<String> = std::mem::replace(&mut self.archiver.state().error, error.clone());
         if let (None, Some(error)) = (before, error) {
             let to: String = self.files.destination.to_string();
-            tracing::warn!(target: LOG_TARGET, to, error, "cannot archive the log; the node retries");
+            tracing::warn!(to, error, "cannot archive the log; the node retries");
         }
         let longer: Duration = (self.pause * 2).min(RETRY_MAX).min(self.archiver.state().interval);
         self.pause = if result.is_err() { longer } else { TICK };
@@ -267,7 +263,7 @@ impl Upload<'_> {
             }
             return Err(failed(error));
         }
-        tracing::debug!(target: LOG_TARGET, file, bytes = size, "archived log entries");
+        tracing::debug!(file, bytes = size, "archived log entries");
         (self.files.report)("saving", 2, 2);
         {
             let mut state = self.archiver.state();

@@ -30,8 +30,6 @@ use crate::{
     types::{ShardId, Term, Time},
 };
 
-const LOG_TARGET: &str = "raft_actor::node::outbox";
-
 const ATTEMPT_MAX: Duration = Duration::from_secs(60);
 
 /// How many pages a process delivers at a time. Each belongs to another shard. Retries after a slow failure
@@ -227,7 +225,7 @@ impl Leader {
             drop(turn);
             if progress.sent > sent {
                 if retry.is_failing() {
-                    tracing::info!(target: LOG_TARGET, node = %self.node.id(), task, "delivering again");
+                    tracing::info!(node = %self.node.id(), task, "delivering again");
                 }
                 retry.succeeded();
             }
@@ -237,7 +235,6 @@ impl Leader {
                 Err(reason) => {
                     if !retry.is_failing() {
                         tracing::warn!(
-                            target: LOG_TARGET,
                             node = %self.node.id(), task, ?reason, "cannot deliver; retrying"
                         );
                     }

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     error::SessionError,
-    replica::outcome::{Earlier, LOG_TARGET, Outcome, SKIPPED, explain_output},
+    replica::outcome::{Earlier, Outcome, SKIPPED, explain_output},
     state_machine::{BatchStateMachine, Encoding, Position},
     types::ClusterTime,
 };
@@ -67,10 +67,7 @@ impl KeyTable {
 fn output_is_gone(reason: Option<String>) -> SessionError {
     if let Some(reason) = reason {
         // The reason can quote a client's text, so it is escaped.
-        tracing::warn!(
-            target: LOG_TARGET, ?reason,
-            "a write with a key was applied, but a retry cannot return its output"
-        );
+        tracing::warn!(?reason, "a write with a key was applied, but a retry cannot return its output");
     }
     SessionError::AnswerGone
 }

@@ -36,9 +36,6 @@ use crate::{
     types::{NodeId, ShardId},
 };
 
-/// Users' log filters name this target.
-const LOG_TARGET: &str = "raft_actor::shards::restore";
-
 /// The delay before a shard is sent again, and how often that happens before the file is opened again.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(500);
 const ATTEMPTS_MAX: u32 = 20;
@@ -97,7 +94,7 @@ pub(crate) async fn restore_cluster(
         if let Err(reason) = result {
             if logged.replace(reason.clone()).as_ref() != Some(&reason) {
                 tracing::error!(
-                    target: LOG_TARGET, ?reason,
+                    ?reason,
                     "the restore can't continue here; if no node continues it, run `raftctl init --restore`"
                 );
             }
@@ -165,7 +162,7 @@ async fn restore_from(
             let Err(error) = restore_shard(router, restores, &saved).await else { break };
             if attempt == ATTEMPTS_MAX {
                 tracing::warn!(
-                    target: LOG_TARGET, shard = %saved.shard, %error, "cannot restore a shard; retrying later"
+                    shard = %saved.shard, %error, "cannot restore a shard; retrying later"
                 );
             }
             sleep(router.runtime(), RETRY_AFTER).await;
@@ -228,7 +225,7 @@ pub(crate) async fn open(
 ) -> Result<(), MapError> {
     send_step(router, target, BackupRequest::Open { checksum, version }).await?;
     tracing::info!(
-        target: LOG_TARGET, shard = %target.shard, group = %target.owner.group, "a shard was restored"
+        shard = %target.shard, group = %target.owner.group, "a shard was restored"
     );
     Ok(())
 }

@@ -21,9 +21,6 @@ use crate::{
     types::{GroupId, LogIndex, ShardId},
 };
 
-/// Users' log filters name this target.
-const LOG_TARGET: &str = "raft_actor::shards::mismatch";
-
 impl Migrations {
     /// `stages` must come from a linearizable read that has begun after the node got `map`.
     pub(super) async fn resolve_mismatches(
@@ -41,7 +38,7 @@ impl Migrations {
                 // This copy would still fire deadlines and deliver events.
                 Stage::Serving if is_outdated => {
                     tracing::warn!(
-                        target: LOG_TARGET, %shard,
+                        %shard,
                         "this group has lost the departure of a shard; freezing its copy"
                     );
                     let to = placement.group;
@@ -70,7 +67,7 @@ impl Migrations {
     /// so it becomes the current one.
     async fn adopt(&self, shard: ShardId, generation: u64, placement: Placement) -> Result<(), Error> {
         tracing::warn!(
-            target: LOG_TARGET, %shard,
+            %shard,
             "this group has lost moves of a shard; continuing with its earlier copy"
         );
         let floor = counter_floor(LogIndex(0), self.router.runtime().unix_time()).0;
@@ -83,7 +80,7 @@ impl Migrations {
     async fn repeat_move(&self, shard: ShardId, placement: Placement, to: GroupId) -> Result<(), Error> {
         if is_current(&self.router, shard, placement).await? {
             tracing::warn!(
-                target: LOG_TARGET, %shard, group = %to,
+                %shard, group = %to,
                 "the shard map has lost a move of this shard; repeating it"
             );
             self.router.map_node.write(MapCommand::Change(MapChange::Move { shard, to })).await??;
@@ -98,7 +95,7 @@ impl Migrations {
         let Some(target) = lost(&self.router, shard, Some(holder)).await? else { return Ok(false) };
         let to = target.owner.group;
         tracing::warn!(
-            target: LOG_TARGET, %shard, group = %to,
+            %shard, group = %to,
             "a group has lost this shard; continuing with an earlier copy"
         );
         let own = Target { shard, owner: Owner { generation, group: holder }, waits: false };

@@ -21,9 +21,6 @@ use crate::{
     types::{GroupId, ShardId},
 };
 
-/// Users' log filters name this target.
-const LOG_TARGET: &str = "raft_actor::shards::missing";
-
 /// An alarm names at most this many shards.
 const NAMED_MAX: usize = 8;
 
@@ -150,7 +147,7 @@ async fn check(
         absences.0.extend(absence.map(|it| (shard, it)));
     }
     if absences != previous {
-        absences.alarms().for_each(|alarm| tracing::error!(target: LOG_TARGET, "{}", alarm.message));
+        absences.alarms().for_each(|alarm| tracing::error!("{}", alarm.message));
     }
     let is_complete = absences.0.is_empty() && !has_failed;
     lock(&missing.0).insert(group, absences);

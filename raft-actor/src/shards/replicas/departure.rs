@@ -27,9 +27,6 @@ use crate::{
     types::{NodeId, Time},
 };
 
-/// Users' log filters name this target.
-const LOG_TARGET: &str = "raft_actor::shards::departure";
-
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// A node stops despite its groups if none of them gets a new replica for this long.
@@ -96,7 +93,7 @@ pub(super) async fn await_successors(router: &Router, is_leaving: &AtomicBool) {
     is_leaving.store(true, Ordering::Relaxed);
     if router.config.voters > 0 && !keeps_quorums(router, is_leaving).await {
         tracing::error!(
-            target: LOG_TARGET, node = %router.groups.id(),
+            node = %router.groups.id(),
             "this node stops, although a group needs it for its quorum; keep its files"
         );
     }
@@ -137,7 +134,7 @@ async fn keeps_quorums(router: &Router, is_leaving: &AtomicBool) -> bool {
         let now = router.runtime().now();
         let wait = wait.get_or_insert_with(|| {
             tracing::warn!(
-                target: LOG_TARGET, node = %id, ?absent, groups = endangered.len(),
+                node = %id, ?absent, groups = endangered.len(),
                 "this node stops once a spare has the replicas of the absent nodes, because its groups \
                  would lose their quorum"
             );

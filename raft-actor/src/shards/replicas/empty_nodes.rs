@@ -15,9 +15,6 @@ use crate::{
     types::{GroupId, NodeId, Role},
 };
 
-/// Users' log filters name this target.
-const LOG_TARGET: &str = "raft_actor::shards::empty_nodes";
-
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
 /// Returns false if the storage can't tell.
@@ -58,7 +55,7 @@ pub(crate) async fn allow_repairs(router: Arc<Router>) {
                     others.describe_errors()
                 );
                 tracing::warn!(
-                    target: LOG_TARGET, node = %router.groups.id(), "self-repair: this node {action}"
+                    node = %router.groups.id(), "self-repair: this node {action}"
                 );
                 router.map_node.publish_self_repair(action);
             }

@@ -12,9 +12,6 @@ use crate::{
     types::GroupId,
 };
 
-/// Users' log filters name this target.
-const LOG_TARGET: &str = "raft_actor::shards::repair";
-
 /// Returns the problem that it has repaired. `error` is that of the start.
 pub(crate) async fn repair(
     groups: &Groups,
@@ -42,6 +39,6 @@ pub(crate) async fn repair(
     {
         return Err(StorageError::Waiting(format!("{problem}: {error}")).into());
     }
-    tracing::warn!(target: LOG_TARGET, %group, "self-repair: repaired the files, because {problem}");
+    tracing::warn!(%group, "self-repair: repaired the files, because {problem}");
     Ok(problem)
 }

@@ -17,9 +17,6 @@ use crate::{
     types::{GroupId, NodeId, Role, Time},
 };
 
-/// Users' log filters name this target.
-const LOG_TARGET: &str = "raft_actor::shards::succession";
-
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// The task of the map's leader. It keeps no state that the next leader would need.
@@ -52,7 +49,7 @@ pub(crate) async fn lead_successions(router: Arc<Router>) {
                 }
                 if moves.peek().is_none() {
                     tracing::warn!(
-                        target: LOG_TARGET, %group, %old, %new, reason,
+                        %group, %old, %new, reason,
                         "no group moves to the successor; retrying"
                     );
                     is_stuck = successors.values().all(|it| *it == new);

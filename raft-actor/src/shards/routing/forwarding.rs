@@ -20,9 +20,6 @@ use crate::{
     types::{GroupId, NodeId},
 };
 
-/// Users' log filters name this target.
-const LOG_TARGET: &str = "raft_actor::shards::forwarding";
-
 /// Sending requests.
 impl Router {
     /// Sends a write as the application encodes it for the log, so that any of its releases can read it.
@@ -55,7 +52,7 @@ impl Router {
         }
         let (leader, outcome) = self.application.decode_reply(&reply).map_err(|error| {
             tracing::warn!(
-                target: LOG_TARGET, peer = %node, reason = ?error.to_string(),
+                peer = %node, reason = ?error.to_string(),
                 "cannot decode the reply for a shard"
             );
             WriteError::Unknown
@@ -167,6 +164,6 @@ impl Router {
 
 /// Logs the reason, because the error may have no field for it.
 fn malformed(encoding: Encoding, reason: String) -> WriteError {
-    tracing::warn!(target: LOG_TARGET, ?reason, "cannot encode or decode a request for a shard");
+    tracing::warn!(?reason, "cannot encode or decode a request for a shard");
     encoding.rejection(reason)
 }

@@ -29,9 +29,6 @@ use crate::{
     types::{ClusterTime, GroupId, LogIndex, ShardId},
 };
 
-/// Users' log filters name this target.
-const LOG_TARGET: &str = "raft_actor::shards::data_group";
-
 /// The version of the snapshot format.
 const FORMAT: u8 = 1;
 
@@ -481,7 +478,7 @@ fn log_unreadable(shard: ShardId, cause: &str) -> String {
         "this build cannot restore shard {shard} ({cause}); keep the node's files, upgrade no other node to \
          this build, and restart the node with a build that can"
     );
-    tracing::error!(target: LOG_TARGET, "{reason}");
+    tracing::error!("{reason}");
     reason
 }
 

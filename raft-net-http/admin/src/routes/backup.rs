@@ -18,8 +18,6 @@ use tokio::{
 
 use crate::{answer::Failure, state::shared::Shared, target::Target};
 
-const LOG_TARGET: &str = "raft_actor_admin::backup";
-
 /// The maximum number of backups that a node sends at the same time.
 pub(crate) const BACKUPS_MAX: usize = 2;
 
@@ -71,11 +69,11 @@ pub(crate) async fn save(
         let index: u64 = backup.last().index.0;
         match backup.write_to(shared.process.cluster_id, &mut Pieces(&pieces)) {
             Ok(()) => {
-                tracing::info!(target: LOG_TARGET, group, index, stale, client, "sent a backup");
+                tracing::info!(group, index, stale, client, "sent a backup");
                 shared.last_backup.set_to_now();
             }
             Err(error) => {
-                tracing::warn!(target: LOG_TARGET, %error, "a backup was not completed");
+                tracing::warn!(%error, "a backup was not completed");
                 if let Some(error) = SnapshotError::of_view(&error) {
                     *shared.last_backup.error() = Some(error.to_string());
                 }
@@ -126,7 +124,7 @@ async fn save_shards(
             Ok(Some(piece)) => Ok(Some((piece, (backup, shared, client, permit)))),
             Ok(None) => {
                 let skipped = backup.skipped_members();
-                tracing::info!(target: LOG_TARGET, stale, ?skipped, client, "sent a backup");
+                tracing::info!(stale, ?skipped, client, "sent a backup");
                 if stale {
                     shared.last_backup.skipped().clone_from(skipped);
                 }
@@ -134,7 +132,7 @@ async fn save_shards(
                 Ok(None)
             }
             Err(error) => {
-                tracing::warn!(target: LOG_TARGET, %error, "a backup was not completed");
+                tracing::warn!(%error, "a backup was not completed");
                 *shared.last_backup.error() = Some(error.to_string());
                 // Without a pause, the server would close the connection before it has sent the status.
                 sleep(START_TIMEOUT).await;

@@ -290,7 +290,6 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
             if builder.on_inbox.is_none() && !builder.setup.steps.is_empty() {
                 logging::start();
                 tracing::warn!(
-                    target: "raft_service::builder",
                     "a witness ignores the builder's parts, and uses the default storage and transport; for \
                      your own transport, call `on_inbox`"
                 );

@@ -74,7 +74,6 @@ impl OutdatedMembers {
         self.not_before = now.after(self.first_pause.saturating_mul(1 << self.transfers.min(DOUBLINGS_MAX)));
         self.transfers = self.transfers.saturating_add(1);
         tracing::warn!(
-            target: "raft_actor::actors::consensus::outdated_members",
             node = %raft.id(), peer = %from, %to,
             "transferring leadership, because a member has missed the replacement of this node's disk"
         );

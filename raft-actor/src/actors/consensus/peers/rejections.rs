@@ -9,9 +9,6 @@ use crate::{
     types::{NodeId, Time},
 };
 
-/// Users' log filters name this target.
-const LOG_TARGET: &str = "raft_actor::actors::peers";
-
 /// The maximum number of rejected peers that are remembered.
 const REJECTED_MAX: usize = 256;
 
@@ -76,7 +73,7 @@ impl Rejections {
     pub(crate) fn sent(&mut self, peer: NodeId, reason: &IdentityMismatch, raft: &Raft) {
         if self.sent.get(&peer) != Some(reason) && self.sent.len() < REJECTED_MAX {
             let text: String = self.explain(reason);
-            tracing::warn!(target: LOG_TARGET, node = %raft.id(), %peer, "rejected another node: {text}");
+            tracing::warn!(node = %raft.id(), %peer, "rejected another node: {text}");
             self.sent.insert(peer, reason.clone());
         }
     }
@@ -89,7 +86,6 @@ impl Rejections {
         }
         if self.received.is_none() {
             tracing::error!(
-                target: LOG_TARGET,
                 node = %raft.id(), peer = %from, "another node rejects this one: {}", self.explain(&reason)
             );
         }
@@ -102,7 +98,6 @@ impl Rejections {
         if raft.has_yielded() {
             if !std::mem::replace(&mut self.has_yielded, true) {
                 tracing::error!(
-                    target: LOG_TARGET,
                     node = %raft.id(), "{}", self.refusal(raft).unwrap_or_default()
                 );
             }

@@ -15,9 +15,6 @@ use crate::{
     types::{ClusterTime, LogIndex, NodeId, Time},
 };
 
-/// Users' log filters name this target.
-const LOG_TARGET: &str = "raft_actor::actors::consensus::digests";
-
 /// How many digests the status contains. A node that lags has no newer ones in common with the others.
 const RECENT_MAX: usize = 8;
 
@@ -196,7 +193,7 @@ impl Digests {
             }
             Err(DigestError::Unsupported | DigestError::Stopped) => {}
             Err(error) => {
-                tracing::error!(target: LOG_TARGET, %node, "{error}; this replica is not compared");
+                tracing::error!(%node, "{error}; this replica is not compared");
                 self.error = Some(error.to_string());
             }
         }

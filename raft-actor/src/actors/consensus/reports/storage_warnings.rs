@@ -9,9 +9,6 @@ use crate::{
     types::NodeId,
 };
 
-/// Users' log filters name this target.
-const LOG_TARGET: &str = "raft_actor::actors::consensus::storage_warnings";
-
 const NEXT_SNAPSHOT: &str = "the disk is almost full: the next snapshot may not fit, and without it the log \
     keeps growing; check `df -h`, and free some space or enlarge the volume";
 
@@ -96,11 +93,11 @@ impl StorageWarnings {
     fn set(&mut self, node: NodeId, topic: Topic, warning: Option<String>) {
         match warning {
             Some(warning) if self.texts.get(&topic) != Some(&warning) => {
-                tracing::warn!(target: LOG_TARGET, %node, "{warning}");
+                tracing::warn!(%node, "{warning}");
                 self.texts.insert(topic, warning);
             }
             None if self.texts.remove(&topic).is_some() && self.texts.is_empty() => {
-                tracing::warn!(target: LOG_TARGET, %node, "the problem with the storage is resolved");
+                tracing::warn!(%node, "the problem with the storage is resolved");
             }
             _ => {}
         }
