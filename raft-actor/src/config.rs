@@ -290,6 +290,13 @@ impl Config {
         self.log_archive && self.backup_to.is_some() && !self.drill
     }
 
+    /// Returns the maximum size of an entry of a store, which has the rows that its command has changed. This
+    /// is public only for our other crates.
+    #[doc(hidden)]
+    pub fn entry_bytes_max(&self) -> u64 {
+        self.command_bytes_max.saturating_mul(4)
+    }
+
     pub(crate) fn skips_panics(&self) -> bool {
         self.skip_panics == Some(true)
     }

@@ -17,6 +17,7 @@ pub(crate) mod tag {
     pub(crate) const DIGESTS_REQUEST: u32 = 2;
     pub(crate) const ORIGIN: u32 = 3;
     pub(crate) const DIGESTS_RESPONSE: u32 = 4;
+    pub(crate) const LOGS_ROWS: u32 = 5;
     pub(crate) const RELAYED_ADDRESS: u32 = 6;
     pub(crate) const APPLY_INQUIRY: u32 = 8;
     pub(crate) const APPLY_REPORT: u32 = 10;
@@ -30,6 +31,7 @@ pub(crate) mod tag {
     pub(crate) const KEPT_SNAPSHOT: u32 = 26;
     pub(crate) const IDLE_TIME: u32 = 28;
     pub(crate) const MISMATCH: u32 = 30;
+    pub(crate) const ALLOWS_SWITCH: u32 = 32;
 }
 
 /// A value that [`Extensions`] can hold.
@@ -74,6 +76,9 @@ impl Extensions {
 
     /// Returns a tag that this release neither knows nor may ignore.
     pub(crate) fn unknown_required(&self) -> Option<u32> {
-        self.0.keys().copied().find(|tag| tag % 2 == 1 && ![tag::DECISION, tag::ORIGIN].contains(tag))
+        self.0
+            .keys()
+            .copied()
+            .find(|tag| tag % 2 == 1 && ![tag::DECISION, tag::ORIGIN, tag::LOGS_ROWS].contains(tag))
     }
 }

@@ -59,6 +59,10 @@ pub mod backups {
     };
 }
 
+pub mod execution {
+    pub use crate::{executed::*, state_machine::execution::*};
+}
+
 pub mod joining {
     pub use crate::node::joining::*;
 }
@@ -81,6 +85,11 @@ pub fn sync_shared_directory(directory: &Path) -> io::Result<()> {
         Err(error) if [ErrorKind::InvalidInput, ErrorKind::Unsupported].contains(&error.kind()) => Ok(()),
         synced => synced,
     }
+}
+
+/// Describes an error or a panic of the application in one line of limited length.
+pub fn reason_of(failure: std::thread::Result<crate::StateMachineError>) -> String {
+    crate::state_machine::reason_of(failure)
 }
 
 pub fn panic_message(panic: &(dyn std::any::Any + Send)) -> &str {

@@ -15,6 +15,7 @@
 
 // Terms that all other modules use.
 pub mod entry;
+mod executed;
 mod extensions;
 pub mod membership;
 pub mod message;

@@ -652,10 +652,11 @@ impl Membership {
         self
     }
 
-    /// Returns whether only the recorded incarnations, the version and the record of the upgrade differ from
+    /// Returns whether only the recorded incarnations, the version and the records of upgrades differ from
     /// `before`. The leader changes these by itself.
     pub(crate) fn has_members_of(&self, before: &Membership) -> bool {
         let same = before.clone().with_version(self.version).with_upgrade(self.is_upgraded());
+        let same = same.with_rows(self.logs_rows());
         *self == before.nodes().fold(same, |same, node| same.with_incarnation(node, self.incarnation(node)))
     }
 

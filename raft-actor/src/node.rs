@@ -593,11 +593,6 @@ impl<S: BatchStateMachine> Node<S> {
         self.0.consensus.send(ToConsensus::ClusterVersion(version));
     }
 
-    /// Lets a data group write receipts.
-    pub(crate) fn note_cluster_upgrade(&self) {
-        self.0.consensus.send(Input::ClusterUpgraded.into());
-    }
-
     /// Tells the node where its state machine reports an impairment, or that the report has changed.
     pub(crate) fn watch_impairment(&self, watch: ImpairmentWatch) {
         self.0.consensus.send(ToConsensus::Impairment(watch));

@@ -143,6 +143,9 @@ pub fn show_effect(node: NodeId, effect: &Effect) -> String {
         }
         Effect::ReadLog { first, last, .. } => format!("reads back {first}..{last} to apply"),
         Effect::Apply(entries) => format!("applies {}", show_entries(entries)),
+        Effect::RunEnded { is_accepted } => {
+            format!("{} a run", if *is_accepted { "appends" } else { "refuses" })
+        }
         Effect::Proposed { first, count } => format!("accepts {count} from {first}"),
         Effect::ProposalRefused { leader, commands } => {
             let leader = leader.map_or("no leader".to_owned(), |leader| format!("leader n{leader}"));

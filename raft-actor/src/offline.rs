@@ -22,7 +22,7 @@ use crate::{
 pub use crate::{
     actors::applier::replay::{ReplayFailure, Replayed, Replayer},
     replica::{
-        outcome::SKIPPED,
+        outcome::{CONFLICTED, SKIPPED, is_mark},
         sessions::saved::{SavedKey, SavedSession, saved_keys, saved_sessions, session_table, with_keys},
     },
     state_machine::message_pack::{

@@ -118,7 +118,8 @@ impl Tagged for Announcement {
     const TAG: u32 = tag::ANNOUNCEMENT;
 }
 
-/// In a membership: all members run release 0.2.0 or a later one. In a message: the sender does.
+/// In a membership: all members run release 0.2.0 or a later one. In a message: the sender does. Only 0.2.0
+/// waits for it.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Upgraded;
 
@@ -136,8 +137,6 @@ impl Membership {
         self
     }
 
-    /// Returns whether the log may contain entries that release 0.1.6 can't read.
-    #[inline]
     pub(crate) fn is_upgraded(&self) -> bool {
         self.extensions.contains(tag::UPGRADED)
     }

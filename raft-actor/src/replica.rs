@@ -1,40 +1,52 @@
 //! The replicated state around an application's state machine: its sessions and idempotency keys.
 //!
-//! `wire` decodes an entry to a `command`, and `apply` decides what it does to `sessions` and `keys`. Users
-//! reach the public types through [`crate::sessions`].
+//! `wire` decodes an entry to a `command`, and `apply` decides what it does to `sessions` and `keys`. With a
+//! store, the leader decides in `run`, and every node follows in `apply_executed`. Users reach the public types
+//! through [`crate::sessions`].
 
 pub(crate) mod apply;
+mod apply_executed;
 pub(crate) mod command;
 pub(crate) mod keys;
 mod opaque_table;
 pub(crate) mod outcome;
+mod run;
 pub(crate) mod sessions;
 pub(crate) mod single_entry;
+mod unapplied;
 mod wire;
 
-use std::io;
+use std::{io, marker::PhantomData};
 
 use bytes::Bytes;
 
 use self::{
     apply::NewCommands,
+    apply_executed::ExecutedEntries,
     command::{SessionCommand, SessionId, SessionOutput},
     opaque_table::OpaqueTable,
+    outcome::Outcome,
+    run::{Answer, Execution},
     sessions::{ALL_ANSWER_BYTES_MAX, SessionTable},
     single_entry::{Applied, apply_entry},
+    unapplied::Unapplied,
 };
 use crate::{
     entry::SnapshotView,
-    error::SessionError,
+    error::{SessionError, WriteError},
     state_machine::{
         Backend, Batch, BatchStateMachine, Digest, Encoding, FeedView, KeyRecords, MachineInfo, Position,
-        Queries, Records, StateMachine, StateMachineError, needs_restore, position_in,
+        Queries, Records, StateMachine, StateMachineError,
+        execution::{KeepAnswer, Run, RunSetup},
+        needs_restore, position_in,
     },
     types::ClusterTime,
 };
 
 /// The smallest part of [`ALL_ANSWER_BYTES_MAX`] that a shard gets.
 const SHARE_BYTES_MIN: u64 = 1 << 20;
+
+const NO_EXECUTOR: &str = "the state machine cannot log rows";
 
 /// Wraps a state machine, and applies each write in a [session](crate::sessions) exactly once.
 ///
@@ -84,12 +96,13 @@ pub struct Sessions<S> {
     table: OpaqueTable,
     /// The number of shards that share [`ALL_ANSWER_BYTES_MAX`], or 0.
     shards: u64,
+    unapplied: Unapplied,
 }
 
 impl<S: BatchStateMachine> Sessions<S> {
     /// Wraps `machine`. No session is open yet.
     pub fn new(machine: S) -> Sessions<S> {
-        Sessions { machine, table: OpaqueTable::default(), shards: 0 }
+        Sessions { machine, table: OpaqueTable::default(), shards: 0, unapplied: Unapplied::default() }
     }
 
     /// Returns the wrapped state machine.
@@ -116,6 +129,12 @@ impl<S: BatchStateMachine> Sessions<S> {
     /// Removes some expired idempotency keys between two entries, and returns the number of the others.
     pub(crate) fn expire_keys(&mut self, now: ClusterTime) -> u64 {
         self.table.keys.expire_between_entries(now)
+    }
+
+    fn lend_chunks(&mut self) {
+        if let Some(backend) = self.machine.backend().and_then(Backend::keys) {
+            self.table.keys.use_store(backend.chunks());
+        }
     }
 
     fn budget(&self) -> u64 {
@@ -145,6 +164,7 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
         checks_commands: S::INFO.checks_commands,
         has_receipts: true,
         has_rows: S::INFO.has_rows,
+        takes_runs: S::INFO.has_rows,
         outbox_names: S::INFO.outbox_names,
         check_correction: S::INFO.check_correction,
         application_part: |command| {
@@ -161,13 +181,35 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, Sessions<S>>) -> Result<(), StateMachineError> {
         let budget: u64 = self.budget();
-        if let Some(backend) = self.machine.backend().and_then(Backend::keys) {
-            self.table.keys.use_store(backend.chunks());
+        self.lend_chunks();
+        if S::INFO.has_rows && batch.is_executed() {
+            let Sessions { machine, table, unapplied, .. } = self;
+            let mut entries = ExecutedEntries { batch, table, unapplied, budget, store: PhantomData::<S> };
+            machine.backend().and_then(Backend::executor).ok_or(NO_EXECUTOR)?.write_rows(&mut entries)?;
+        } else {
+            self.machine.apply_batch(&mut Batch::new(&mut NewCommands::new(
+                batch,
+                &mut self.table,
+                budget,
+            )))?;
         }
-        let mut commands = NewCommands::new(batch, &mut self.table, budget);
-        self.machine.apply_batch(&mut Batch::new(&mut commands))?;
         self.table.end_batch();
         Ok(())
+    }
+
+    fn execute_batch(
+        &mut self,
+        run: &mut Run<'_>,
+        keep: KeepAnswer<'_, Self::Output>,
+    ) -> Result<(), StateMachineError> {
+        self.lend_chunks();
+        let (Sessions { machine, table, unapplied, .. }, setup): (_, RunSetup) = (self, run.setup.clone());
+        let mut keep = |id, answer: Result<Answer, WriteError>| keep(id, answer.and_then(typed::<S>));
+        let mut execution = Execution { run, table, unapplied, keep: &mut keep, bytes: 0 };
+        let executor = machine.backend().and_then(Backend::executor).ok_or(NO_EXECUTOR)?;
+        let result = executor.run(&setup, &mut |store| execution.execute(store));
+        table.keys.release_store();
+        result
     }
 
     fn change_feed(&self) -> Option<FeedView<'_>> {
@@ -276,6 +318,18 @@ impl<S: BatchStateMachine> BatchStateMachine for Sessions<S> {
     fn digest(&mut self) -> Result<Option<Digest>, StateMachineError> {
         self.machine.digest()
     }
+}
+
+/// In a simulated upgrade, the output has the type of another build, so only its bytes fit.
+fn typed<S: BatchStateMachine>(answer: Answer) -> Result<SessionOutput<S::Output>, WriteError> {
+    Ok(match answer {
+        Answer::Output(output, encoded) => SessionOutput::Output(match output.downcast() {
+            Ok(output) => *output,
+            Err(_) => S::ENCODING.decode(&encoded).map_err(|_| WriteError::Unknown)?,
+        }),
+        Answer::Acknowledged => Outcome::Done.into_reply(),
+        Answer::Corrected(corrected) => corrected.into_reply(),
+    })
 }
 
 /// Puts a copy of the table before the snapshot of the state machine.

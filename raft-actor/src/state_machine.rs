@@ -21,6 +21,7 @@ pub(crate) mod comparison;
 mod deadline_meter;
 pub(crate) mod digest;
 mod encoding;
+pub(crate) mod execution;
 mod feed;
 mod guard;
 pub(crate) mod info;

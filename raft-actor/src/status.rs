@@ -227,6 +227,9 @@ pub struct Status {
     /// the panic and the outcome. See [`Config::skip_panics`](crate::Config::skip_panics).
     #[serde(default)]
     pub recent_apply_failure: Option<String>,
+    /// On the leader of a store, says why `fire`, a fill or a new version does not advance. Commands continue.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store_problem: Option<String>,
     /// Whether the leader's state machine has failed or hangs. This is public only for `raft-actor-admin`.
     #[doc(hidden)]
     #[serde(skip)]

@@ -190,7 +190,9 @@ impl Observer for Trace {
 fn input_in_short(mut input: Input) -> Input {
     match &mut input {
         Input::Receive { message, .. } => shorten_message(message),
-        Input::Propose { commands } => commands.fill(Bytes::new()),
+        Input::Propose { commands } | Input::AppendRun { entries: commands, .. } => {
+            commands.fill(Bytes::new())
+        }
         Input::LogRead { entries, .. } => shorten_entries(entries),
         _ => {}
     }

@@ -24,14 +24,17 @@ mod key_shapes;
 mod key_words;
 #[cfg(all(test, feature = "testkit"))]
 mod lease_tests;
+mod logged_rows;
 mod machine;
 mod monitor;
 pub(crate) mod opening;
+mod overlay;
 mod page;
 mod queue;
 mod queue_copies;
 mod queue_readers;
 mod read_view;
+mod run;
 mod scan;
 mod scrub;
 mod sequence;
@@ -51,8 +54,8 @@ use raft_actor::{ClusterTime, Position};
 use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::{
-    error::StoreError,
-    index::{Duplicate, Index, NotReady},
+    error::{NotReady, StoreError},
+    index::Index,
     key::{CustomKey, Key, Prefix},
     machine::StoreMachine,
     page::{Cursor, MalformedCursor, Page},
@@ -72,8 +75,9 @@ pub type StoreResult<T> = Result<T, StoreError>;
 
 /// Your tables, and the code that applies commands to them.
 ///
-/// The contract of [`StateMachine`](raft_actor::StateMachine) applies. The functions have no `self`, because
-/// the tables are the whole state.
+/// Only the leader calls `apply` and `fire`, and the log carries the rows that they change. So they may read
+/// the clock or draw random numbers. A command can run twice although only one run counts, so they must have
+/// no other effect. The functions have no `self`, because the tables are the whole state.
 ///
 /// ```
 /// # mod raft_service { pub use {raft_actor::*, raft_storage_file::store}; }
@@ -92,6 +96,10 @@ pub type StoreResult<T> = Result<T, StoreError>;
 ///     fn apply(tables: &mut Transaction, _: Position, (key, value): Self::Command) -> StoreResult<()> {
 ///         tables.insert(MAP, &key, &value)
 ///     }
+///
+///     fn is_refusal(_: &()) -> bool {
+///         false
+///     }
 /// }
 /// ```
 pub trait Store: 'static {
@@ -105,20 +113,31 @@ pub trait Store: 'static {
     /// at most one [`FeedTable`], and one outbox from [`OutboxTable::new`].
     const TABLES: &[&dyn AnyTable];
 
-    /// See [`StateMachine::version`](raft_actor::StateMachine::version). Default: 1.
+    /// The version of the schema. Raise it for a new index or queue, for a drop, and before rows use a new field
+    /// or variant. It begins once all members have it and its indexes are ready. Default: 1.
     const VERSION: u32 = 1;
 
     /// The size of the database's cache. A node needs two while it installs a snapshot. Default: 64 MiB.
     const CACHE_BYTES: usize = 64 << 20;
 
-    /// Applies a committed command. Its changes stay whatever the output is, so check before you write.
+    /// With `false`, the store behaves like one of release 0.2.0. This is public only for our tests of old logs.
+    #[doc(hidden)]
+    const LOGS_ROWS: bool = true;
+
+    /// Runs a command as one transaction. A [refusal](Store::is_refusal), a [retryable](Store::is_retryable)
+    /// output, an error or a panic leaves no change. The changes can have four times `command_bytes_max`.
     ///
     /// # Errors
     ///
-    /// After damage, the node replaces its database. Any other error of the transaction fails the command.
-    /// This holds even if this function ignores the error.
+    /// Pass on each [`StoreError`]. Except for a duplicate, it fails the command even if this function ignores
+    /// it. After damage, the node replaces its database.
     fn apply(tables: &mut Transaction<'_>, at: Position, command: Self::Command)
     -> StoreResult<Self::Output>;
+
+    /// Returns whether an output refuses its command, which undoes all its changes. Most stores return
+    /// `output.is_err()`, and `commands!` generates `Output::is_err`. Return `false` for an output whose changes
+    /// must stay, such as a counted failed login.
+    fn is_refusal(output: &Self::Output) -> bool;
 
     /// See [`StateMachine::since`](raft_actor::StateMachine::since).
     fn since(command: &Self::Command) -> u32 {
@@ -132,7 +151,8 @@ pub trait Store: 'static {
         None::<fn(&Self::Output) -> bool>
     }
 
-    /// See [`StateMachine::is_retryable`](raft_actor::StateMachine::is_retryable).
+    /// See [`StateMachine::is_retryable`](raft_actor::StateMachine::is_retryable). Such an output also undoes
+    /// its command.
     fn is_retryable(output: &Self::Output) -> bool {
         let _ = output;
         false
@@ -145,14 +165,15 @@ pub trait Store: 'static {
         Ok(None)
     }
 
-    /// See [`StateMachine::fire`](raft_actor::StateMachine::fire).
+    /// See [`StateMachine::fire`](raft_actor::StateMachine::fire). It is a transaction with an entry of its own.
+    /// After an error or a panic, it changes nothing, raises an alarm, and runs again a second later.
     fn fire(tables: &mut Transaction<'_>, at: Position) -> StoreResult<()> {
         let _ = (tables, at);
         Ok(())
     }
 
-    /// See [`StateMachine::raise_counters`](raft_actor::StateMachine::raise_counters). It must be idempotent.
-    /// A [`Sequence`] does not need it.
+    /// See [`StateMachine::raise_counters`](raft_actor::StateMachine::raise_counters). Every node runs it, so it
+    /// must be deterministic and idempotent. A [`Sequence`] does not need it.
     fn raise_counters(tables: &mut Transaction<'_>, floor: u64) -> StoreResult<()> {
         let _ = (tables, floor);
         Ok(())
@@ -168,6 +189,7 @@ pub trait Store: 'static {
 /// # impl Store for Notes {
 /// #     type Command = (); type Output = (); const TABLES: &[&dyn AnyTable] = TABLES;
 /// #     fn apply(_: &mut Transaction, _: Position, (): ()) -> StoreResult<()> { Ok(()) }
+/// #     fn is_refusal(_: &()) -> bool { false }
 /// # }
 /// impl StoreQueries for Notes {
 ///     type Query = u64;

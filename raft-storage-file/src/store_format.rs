@@ -42,8 +42,13 @@ fn checksum(key: &[u8], value: &[u8]) -> [u8; 4] {
 
 #[cfg(feature = "store")]
 pub(crate) fn with_checksum(key: &[u8], mut value: Vec<u8>) -> Vec<u8> {
-    value.extend(checksum(key, &value));
+    append_checksum(key, &mut value);
     value
+}
+
+#[cfg(feature = "store")]
+pub(crate) fn append_checksum(key: &[u8], value: &mut Vec<u8>) {
+    value.extend(checksum(key, value));
 }
 
 fn verified(key: &[u8], stored: &[u8]) -> Result<Vec<u8>, redb::Error> {

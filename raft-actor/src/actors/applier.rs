@@ -18,6 +18,7 @@ mod read_time;
 mod rebuild;
 pub(crate) mod replay;
 mod results;
+mod runs;
 mod skips;
 mod slice;
 mod turn;
@@ -45,9 +46,10 @@ use self::{
     long_reads::LongReads,
     read_back::with_read_back,
     results::Results,
+    runs::RunRules,
     skips::Skips,
     slice::Spent,
-    turn::{Committed, Errors, Turn},
+    turn::{Committed, Errors, Mode, Turn},
     watchdog::{ProgressFlag, ProgressReader, Watchdog},
 };
 use super::messages::{Condition, EntryWaiter, Read, ToApplier, ToConsensus, ToSnapshotter};
@@ -105,6 +107,7 @@ pub(crate) struct Applier {
     /// Without this, a failure of the state machine stops the node.
     rebuilder: Option<Rebuilder>,
     long_reads: LongReads,
+    run_rules: RunRules,
 }
 
 /// Why the applier stops.
@@ -146,6 +149,7 @@ impl Applier {
             halted_at: None,
             database: state_machine.database_monitor(),
             is_damaged: false,
+            executes: state_machine.executes(),
             state_machine,
             is_durable,
             applied: (last, time),
@@ -168,7 +172,19 @@ impl Applier {
         let turns = config.apply_inline.then_some(Turns { began: Time(0), since_clock: 0 });
         let (machine, sizes) = (Some(Box::new(machine)), Sizes::new(config, size_bytes));
         let (deadline, rebuilder, long_reads) = Default::default();
-        Applier { machine, watchdog, consensus, snapshots, turns, deadline, sizes, rebuilder, long_reads }
+        let run_rules = RunRules::new(config);
+        Applier {
+            machine,
+            watchdog,
+            consensus,
+            snapshots,
+            turns,
+            deadline,
+            sizes,
+            rebuilder,
+            long_reads,
+            run_rules,
+        }
     }
 
     pub(crate) fn begun(&self) -> Arc<AtomicU64> {
@@ -209,6 +225,7 @@ impl Applier {
                         self.watchdog.waiters.push(waiters);
                     }
                 }
+                ToApplier::Execute(order) => Box::pin(self.execute(*order, context)).await?,
                 ToApplier::Skip(decision) => machine.skip(*decision),
                 ToApplier::RecordResults(term) => machine.results.recording = Some(term),
                 ToApplier::ExpectResults(results) => machine.results.expected.extend(results),
@@ -511,6 +528,8 @@ struct Machine {
     begun: Arc<AtomicU64>,
     /// Whether the state machine stores its state itself.
     is_durable: bool,
+    /// Whether it is a store that can log rows.
+    executes: bool,
     /// The last applied entry, and the member list at that entry. Both are stored in snapshots.
     applied: (LogId, ClusterTime),
     membership: (LogId, Box<Membership>),
@@ -609,7 +628,10 @@ impl Machine {
         let first = self.applied.0.index.next().0;
         let span = tracing::debug_span!("apply", first, last = tracing::field::Empty).entered();
         self.results.begin_turn(self.applied.0.index);
+        let next = self.batches.front().and_then(|batch| batch.entries.get(batch.received));
+        let mode = Mode::of(self.executes, &self.membership.1, next);
         let mut turn = Turn {
+            mode,
             entries: &[],
             is_awaited: false,
             later: self.batches.iter(),
@@ -640,7 +662,9 @@ impl Machine {
                 Err(panic) => (PANICKED, panic_message(&**panic).to_owned()),
             };
             let mut entries = self.batches.iter().flat_map(|batch| &batch.entries[batch.received..]);
-            let entry = entries.find(|entry| entry.id == turn.last.0).filter(|_| is_survivable);
+            let entry = entries
+                .find(|entry| entry.id == turn.last.0)
+                .filter(|_| is_survivable && mode != Mode::Executed);
             self.failure = entry.and_then(|it| turn.failure(it, machine_type, is_outside, event, &cause));
             return Err(match outcome {
                 // Between two commands, the error is not that of an entry: a commit has failed, for example.
@@ -657,9 +681,12 @@ impl Machine {
                         `Batch::records`, and store the changes together with the state"
                 .into());
         }
-        self.applied = turn.last;
-        self.next_deadline = self.state_machine.next_deadline();
-        self.deadline_meter.note_deadline(self.next_deadline, self.applied.1);
+        let is_new_term: bool = std::mem::replace(&mut self.applied, turn.last).0.term != turn.last.0.term;
+        // After the switch, only runs know the deadline.
+        self.next_deadline = if mode == Mode::Executed { None } else { self.state_machine.next_deadline() };
+        if mode != Mode::Executed || is_new_term {
+            self.deadline_meter.note_deadline(self.next_deadline, self.applied.1);
+        }
         let (rest, later) = (turn.entries.len(), turn.later.len());
         self.batches.drain(..self.batches.len() - later - usize::from(rest > 0));
         if rest > 0

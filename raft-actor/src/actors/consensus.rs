@@ -15,6 +15,7 @@ mod housekeeping;
 pub(crate) mod peers;
 mod reports;
 mod restart;
+mod runs;
 mod shutdown;
 pub(crate) mod snapshot_limits;
 mod timeouts;
@@ -68,6 +69,8 @@ pub(crate) struct Consensus {
     unusable: UnusableData,
     database: Database,
     last_failure: Option<LastFailure>,
+    /// When a request has last failed in a run, and how.
+    failed_request: Option<(Time, String)>,
     /// See [`ToConsensus::Found`].
     founding: Option<oneshot::Sender<String>>,
     published_leader: Option<NodeId>,
@@ -129,6 +132,7 @@ impl Consensus {
             unusable: UnusableData::default(),
             database: Database::default(),
             last_failure: None,
+            failed_request: None,
             founding: None,
             published_leader: None,
             shutdown: Shutdown::new(shutdown),
@@ -244,6 +248,7 @@ impl Consensus {
             ToConsensus::ElectionTimeout => self.election_timer_fired(now),
             ToConsensus::Flushed { sequence } => self.flushed(sequence, now),
             ToConsensus::Applied { index, results, took } => self.collect_applied(index, results, took, now),
+            ToConsensus::Executed(result, took) => self.run_returned(result, took, now),
             ToConsensus::ReadsRefused { cost } => clients.reads.last_refusal = Some((now, cost)),
             ToConsensus::Input(input) => self.collect_input(*input, now),
             ToConsensus::NotAMember { peer } => peers.connection_refused(peer, raft, inputs, now),
@@ -485,6 +490,7 @@ impl Consensus {
             effects.drain(..).for_each(|effect| self.carry_out(effect, now));
             self.effects = effects;
         }
+        self.begin_run(now);
         if self.raft.has_lost_state() {
             // There is no state to read.
             return;
@@ -595,7 +601,8 @@ impl Consensus {
                 .or(self.unusable.error(&self.raft)),
             overload: self.clients.describe_overload(now),
             digest_error: self.reports.digests.error.clone(),
-            recent_apply_failure: self.recent_failure(now),
+            recent_apply_failure: self.recently_failed_request(now).or_else(|| self.recent_failure(now)),
+            store_problem: self.clients.runs.problem.clone(),
             storage_warning: self.reports.storage.text(),
             digests: self.reports.digests.recent.clone(),
             ..status

@@ -31,6 +31,7 @@ use crate::{
     runtime::{Slot, Slots, Watch, mailbox::Addr},
     state_machine::DatabaseMonitor,
     state_machine::SharedMonitor,
+    state_machine::execution::{RunOrder, RunResult},
     status::{StateDigest, Status, missing::MissingMethods},
     storage::{Erasure, Findings, StorageError},
     types::{ClusterTime, LogId, LogIndex, NodeId, SenderIdentity, Term, Time},
@@ -121,6 +122,8 @@ pub(crate) enum ToConsensus {
         /// The time that the state machine has spent on the entries since the last report.
         took: Duration,
     },
+    /// The result of a `ToApplier::Execute`, and how long it took.
+    Executed(Result<Box<RunResult>, RunFailure>, Duration),
     /// The applier has refused reads for overload. `cost` is the recent time per read.
     ReadsRefused {
         cost: Duration,
@@ -204,6 +207,13 @@ impl From<Input> for ToConsensus {
     }
 }
 
+/// Why the applier has discarded a run.
+pub(crate) enum RunFailure {
+    Damaged,
+    /// The declarations of this build do not fit the state.
+    Unfit(String),
+}
+
 /// What a client learns of a failed database. The cause can quote paths.
 pub(crate) const DAMAGED_DATABASE: &str = "this node cannot read its database; use another node";
 
@@ -277,6 +287,8 @@ pub(crate) enum ToApplier {
         /// The clients that wait for some of these entries, in the order of the log.
         waiters: VecDeque<EntryWaiter>,
     },
+    /// Run these requests after the entries so far, and report `Executed`. One run is open at a time.
+    Execute(Box<RunOrder>),
     /// Skip the command of this committed decision.
     Skip(Box<Decision>),
     /// See the effects with these names.

@@ -18,9 +18,6 @@ use crate::{
     types::LogIndex,
 };
 
-const AWAITS_UPGRADE: &str = "corrections are refused until every member has reported release 0.2.0 or a \
-                              later one; finish the upgrade";
-
 impl<S: BatchStateMachine> Node<Sessions<S>> {
     /// Does the same as [`Node::deliver`] for one of the state's [`OUTBOXES`](crate::StateMachine::OUTBOXES).
     /// Each has its own order, and delays no other one. The leader records its progress with a command of the
@@ -72,7 +69,7 @@ impl<S: BatchStateMachine> Node<Sessions<S>> {
         let encoded = encode_checked::<S>(&command).map_err(|reason| WriteError::Rejected { reason })?;
         drop(command);
         let is_store: bool = S::INFO.key_records == KeyRecords::Packed;
-        if is_store && self.0.config.idempotency_keys_max.is_none() && self.is_cluster_upgraded().await {
+        if is_store && self.0.config.idempotency_keys_max.is_none() {
             key = key.on_disk();
         }
         let send = |built_in: BuiltIn<()>| {
@@ -91,10 +88,6 @@ impl<S: BatchStateMachine> Node<Sessions<S>> {
     pub async fn correct(&self, correction: Correction) -> Result<(LogIndex, Corrected), WriteError> {
         (S::INFO.check_correction)(&correction)
             .map_err(|it| WriteError::Rejected { reason: it.to_string() })?;
-        // Screening passes over a silent member of release 0.1.6, which could then not follow the log.
-        if !self.membership().await.is_upgraded() {
-            return Err(WriteError::Unreachable { reason: AWAITS_UPGRADE.to_owned() });
-        }
         let (since, command) = (correction.version, BuiltIn::Correct(Box::new(correction)));
         let (id, reply) = self.submit_decodable(since, command.encode_before(&[])).result().await?;
         Ok((id.index, Corrected::of_reply(&reply).ok_or(WriteError::Unknown)?))

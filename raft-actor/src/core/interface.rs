@@ -267,9 +267,10 @@ pub enum Input {
     /// The state machine has computed another result than that of an [`Effect::ExpectResults`].
     #[doc(hidden)]
     ResultDiffers { mismatch: Mismatch },
-    /// All nodes of a sharded cluster can read receipts.
+    /// The executed entries of a run that has begun at `time`, when the log ended at `after`. The core answers
+    /// in the same step, with [`Effect::RunEnded`].
     #[doc(hidden)]
-    ClusterUpgraded,
+    AppendRun { after: LogId, time: ClusterTime, entries: Vec<Bytes> },
 }
 
 /// Something to do. Carry out effects in the order in which the core returns them.
@@ -438,6 +439,9 @@ pub enum Effect {
     /// Another build has recorded these results, which the state machine must reproduce.
     #[doc(hidden)]
     ExpectResults { results: Vec<EntryResult> },
+    /// Whether all entries of an [`Input::AppendRun`] are in the log. Otherwise, none is.
+    #[doc(hidden)]
+    RunEnded { is_accepted: bool },
 }
 
 /// Why a node reads old entries from its log.

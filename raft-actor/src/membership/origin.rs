@@ -27,7 +27,7 @@ impl Membership {
     pub fn with_origin(mut self, origin: Option<u64>) -> Membership {
         let Some(origin) = origin else { return self };
         self.extensions.set(Some(&Origin(origin.to_be_bytes())));
-        // Release 0.1.6 refuses the tag, so it can't be a member.
+        // Release 0.2.0 writes no receipts without this record.
         self.with_upgrade(true)
     }
 }

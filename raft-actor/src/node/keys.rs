@@ -1,15 +1,12 @@
-//! Chooses the limit of idempotency keys, and remembers their refusals for the status and the meters.
+//! Remembers the refusals of idempotency keys for the status and the meters.
 
 use std::{
-    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
-use super::{Node, Shared};
-use crate::{
-    error::SessionError, meters::Meters, runtime::Runtime as _, state_machine::BatchStateMachine,
-    status::Status,
-};
+use super::Shared;
+use crate::{error::SessionError, meters::Meters, runtime::Runtime as _, status::Status};
 
 /// How long the status reports that a key was refused.
 const REPORT_TIME: Duration = Duration::from_secs(60);
@@ -18,26 +15,12 @@ const REPORT_TIME: Duration = Duration::from_secs(60);
 pub(super) struct Refusals {
     of_all: Limit,
     of_user: Limit,
-    /// Saves each write the request for the membership. The record never disappears.
-    is_upgraded: AtomicBool,
 }
 
 #[derive(Default)]
 struct Limit {
     refused: AtomicU64,
     reported_until: AtomicU64,
-}
-
-impl<S: BatchStateMachine> Node<S> {
-    /// Returns whether the membership has recorded that no member runs release 0.1.6, whose store has all
-    /// keys in memory.
-    pub(crate) async fn is_cluster_upgraded(&self) -> bool {
-        let known: &AtomicBool = &self.0.key_refusals.is_upgraded;
-        if !known.load(Ordering::Relaxed) && Box::pin(self.membership()).await.is_upgraded() {
-            known.store(true, Ordering::Relaxed);
-        }
-        known.load(Ordering::Relaxed)
-    }
 }
 
 impl Shared {

@@ -129,7 +129,7 @@ impl Parts {
         let Recovered {
             state_machine, log: mut state, snapshot, contained, is_durable, has_lost_state, ..
         } = recovered;
-        let (state_machine, initial_state) = match self.config.skips_panics() {
+        let (mut state_machine, initial_state) = match self.config.skips_panics() {
             true if is_durable || snapshot.is_some() => (state_machine, Some(Vec::new())),
             true => call(&*runtime, state_machine, initial_state).await?,
             false => (state_machine, None),
@@ -171,6 +171,7 @@ impl Parts {
         }
         raft = raft.with_unix_time(runtime.unix_time()).with_last_applied(recovered.applied);
         raft = raft.with_handover(&handover).with_first_snapshot(application_part, needs_creation);
+        raft = raft.with_executor(state_machine.executes());
         raft = raft.with_archive(config.archives_log() && reservation.is_none() && !is_witness);
         check_role(raft.membership(), id, is_witness)?;
         self.log_start(&raft, has_lost_state);

@@ -190,6 +190,7 @@ pub(super) fn first_snapshot(
     let genesis = genesis_of(backup.id, backup.last) | !membership.genesis() & LOWER_HALF;
     let membership = membership.with_genesis(genesis).with_format_of(&backup.membership);
     let membership = membership.with_origin(backup.membership.origin());
+    let membership = membership.with_rows(backup.membership.logs_rows());
     SnapshotMeta {
         membership: Box::new(membership),
         membership_log_id: backup.last,

@@ -23,8 +23,8 @@ pub(crate) enum Admission<C, O> {
     Apply(C, Retries),
     /// The state machine does not receive it.
     Reply(SessionOutput<O>),
-    /// The cluster has skipped an earlier attempt of this write.
-    Skipped,
+    /// An earlier attempt of this write has failed for good.
+    Failed { is_conflict: bool },
     /// The state machine removes the delivered events from this outbox.
     Acknowledge(String, u64),
     /// The state machine changes a row.
@@ -32,7 +32,7 @@ pub(crate) enum Admission<C, O> {
 }
 
 /// What recognizes the retries of a write, and stores its output for them.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) enum Retries {
     Unrecognized,
     Session(WriteId),
@@ -40,11 +40,11 @@ pub(crate) enum Retries {
 }
 
 /// Decides about a command, and applies those that concern only sessions and keys.
-fn admit<S: BatchStateMachine>(
+pub(super) fn admit<S: BatchStateMachine, C>(
     table: &mut SessionTable,
     at: Position,
-    command: SessionCommand<S::Command>,
-) -> Admission<S::Command, S::Output> {
+    command: SessionCommand<C>,
+) -> Admission<C, S::Output> {
     let reply = |outcome: Outcome<S::Output>| Admission::Reply(outcome.into_reply());
     match command {
         SessionCommand::WithoutSession(command) => Admission::Apply(command, Retries::Unrecognized),
@@ -82,7 +82,7 @@ fn admit<S: BatchStateMachine>(
 fn once<C, O>(earlier: Result<Earlier<O>, SessionError>, command: C, retries: Retries) -> Admission<C, O> {
     match earlier {
         Ok(Earlier::None) => Admission::Apply(command, retries),
-        Ok(Earlier::Skipped) => Admission::Skipped,
+        Ok(Earlier::Failed { is_conflict }) => Admission::Failed { is_conflict },
         Ok(Earlier::Output(output)) => Admission::Reply(SessionOutput::Output(output)),
         Err(error) => Admission::Reply(SessionOutput::Refused(error)),
     }
@@ -93,7 +93,6 @@ pub(super) struct NewCommands<'a, 'b, W: BatchStateMachine> {
     batch: &'a mut Batch<'b, W>,
     table: &'a mut SessionTable,
     budget: u64,
-    has_begun: bool,
     /// The command that the state machine is applying.
     current: Option<(Position, Retries)>,
     /// The time of that command, if it may have to erase its own output.
@@ -108,7 +107,6 @@ impl<'a, 'b, W: BatchStateMachine> NewCommands<'a, 'b, W> {
             batch,
             table,
             budget,
-            has_begun: false,
             current: None,
             erasure: None,
             acknowledgement: None,
@@ -146,10 +144,6 @@ where
     W: BatchStateMachine<Command = SessionCommand<S::Command>, Output = SessionOutput<S::Output>>,
 {
     fn next_entry(&mut self) -> Result<Option<BatchEntry<S>>, StateMachineError> {
-        // Until the store asks for an entry, another thread can commit its transaction.
-        if !std::mem::replace(&mut self.has_begun, true) {
-            self.table.keys.enter_transaction();
-        }
         let Some((at, command)) = self.batch.next_entry()? else { return Ok(None) };
         if at.layout == Layout::EndOfFirst {
             self.table.end_first_layout(|output| S::convert_first_layout_output(output).unwrap_or_default());
@@ -158,7 +152,7 @@ where
         let Some(command) = command else { return Ok(Some((at, None))) };
         let admission = match at.is_first_layout() {
             true => self.table.admit_first_layout(at, command),
-            false => admit::<S>(self.table, at, command),
+            false => admit::<S, _>(self.table, at, command),
         };
         match admission {
             Admission::Apply(_, retries) if at.is_skipped => self.skip(at.time, retries),
@@ -172,7 +166,7 @@ where
                 return Ok(Some((at, Some(command))));
             }
             Admission::Reply(output) => self.batch.reply(output),
-            Admission::Skipped => self.batch.refuse(true),
+            Admission::Failed { .. } => self.batch.refuse(true),
             Admission::Acknowledge(outbox, number) => {
                 self.acknowledgement = Some((outbox, number));
                 self.batch.reply(Outcome::Done.into_reply());

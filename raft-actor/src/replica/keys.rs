@@ -17,7 +17,7 @@ use crate::{config::Config, types::ShardId};
 /// The default limit for all keys, which the shards divide.
 const KEYS_MAX: u64 = 4_000_000;
 
-/// The same if every member keeps its keys on disk.
+/// The same for a store, which keeps its keys on disk.
 const KEYS_ON_DISK_MAX: u64 = 32_000_000;
 
 /// All writes can go to one shard, so each takes half a million keys without its reserve.
@@ -27,7 +27,7 @@ const SHARD_KEYS_MIN: u64 = 572_000;
 const FEW_KEYS: u64 = 1000;
 
 pub(crate) type KeyId = [u8; 16];
-type User = [u8; 8];
+pub(super) type User = [u8; 8];
 
 /// The hashes that identify a request with an idempotency key. This is public only for `raft-net-http`.
 #[derive(Clone, Copy, Debug)]
@@ -45,8 +45,8 @@ pub struct KeyedRequest {
 /// replicas use the same ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeyUse {
-    id: KeyId,
-    user: User,
+    pub(super) id: KeyId,
+    pub(super) user: User,
     fingerprint: [u8; 8],
     lifetime: Duration,
     keys_max: u64,

@@ -13,6 +13,14 @@ use crate::{
 /// Takes the place of the output of a skipped write. No MessagePack value begins with the first byte.
 pub const SKIPPED: &[u8] = b"\xc1\xffraft-actor:skipped";
 
+/// The same for a write that has met a duplicate or an existing key.
+pub const CONFLICTED: &[u8] = b"\xc1\xffraft-actor:conflict";
+
+/// Returns whether a stored output says that its write has failed for good. No erasure or limit drops it.
+pub fn is_mark(stored: &[u8]) -> bool {
+    stored == SKIPPED || stored == CONFLICTED
+}
+
 /// The result of a built-in command.
 pub(crate) enum Outcome<O> {
     /// The output of the application's command, from this attempt or an earlier one.
@@ -29,15 +37,15 @@ pub(crate) enum Outcome<O> {
 /// What the earlier attempts of a write have done.
 pub(super) enum Earlier<O> {
     None,
-    Skipped,
+    Failed { is_conflict: bool },
     Output(O),
 }
 
 impl<O: Serialize + DeserializeOwned> Earlier<O> {
     /// Reads a stored output. The error contains the reason, unless the output was not kept.
     pub(super) fn of(encoding: Encoding, stored: &[u8]) -> Result<Earlier<O>, Option<String>> {
-        if stored == SKIPPED {
-            return Ok(Earlier::Skipped);
+        if is_mark(stored) {
+            return Ok(Earlier::Failed { is_conflict: stored == CONFLICTED });
         }
         let explain = |error| (!stored.is_empty()).then(|| explain_output("decode", &error));
         encoding.decode(stored).map(Earlier::Output).map_err(explain)

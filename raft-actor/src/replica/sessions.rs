@@ -15,7 +15,7 @@ use super::{
         stored::{IN_SNAPSHOT, ReceiptReader, close_section, malformed, open_section},
         table::KeyTable,
     },
-    outcome::{Earlier, SKIPPED, explain_output},
+    outcome::{Earlier, SKIPPED, explain_output, is_mark},
 };
 use crate::{
     error::SessionError,
@@ -27,6 +27,7 @@ use crate::{
 };
 
 mod erasure;
+mod executed;
 mod in_store;
 mod output_cache;
 pub(crate) mod saved;
@@ -46,7 +47,7 @@ pub const ALL_ANSWER_BYTES_MAX: u64 = 64 << 20;
 const ANSWER_OVERHEAD: u64 = 64;
 
 /// The numbers of a write in a session.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct WriteId {
     pub(crate) session: SessionId,
     pub(crate) sequence: u64,
@@ -332,7 +333,7 @@ impl SessionTable {
         if write.sequence < session.forgotten_below {
             return Err(SessionError::Forgotten);
         }
-        if session.has_room_for(write) { Ok(Earlier::None) } else { Err(SessionError::TooFarAhead) }
+        if session.has_room_for(write, 0) { Ok(Earlier::None) } else { Err(SessionError::TooFarAhead) }
     }
 
     /// Returns why this build can't decode the stored output of a write, if it can't.
@@ -566,12 +567,12 @@ impl Session {
     }
 
     /// Returns whether the session has room for a new write. There is always room for the oldest write in
-    /// flight. Otherwise, a full session could never continue.
-    fn has_room_for(&self, write: WriteId) -> bool {
+    /// flight. Otherwise, a full session could never continue. `unapplied` further writes have run.
+    fn has_room_for(&self, write: WriteId, unapplied: u64) -> bool {
         let is_received = |(sequence, _): (&u64, _)| *sequence < write.lowest_awaited;
         let counts_bytes: bool = write.encoding == Encoding::Postcard;
         let is_full = counts_bytes && self.answer_bytes >= self.limits.answer_bytes_max
-            || self.answers.len() as u64 >= self.answers_max()
+            || self.answers.len() as u64 + unapplied >= self.answers_max()
                 && !self.answers.first_key_value().is_some_and(is_received);
         !is_full || write.sequence <= write.lowest_awaited.max(self.forgotten_below)
     }
@@ -583,7 +584,7 @@ impl Session {
     /// Stores the output of a write. Like the next three methods, it returns the sequence numbers of all
     /// outputs that it has changed.
     fn keep(&mut self, write: WriteId, answer: Bytes) -> Sequences {
-        let is_small = answer.len() as u64 <= self.limits.answer_bytes_max || answer == SKIPPED;
+        let is_small = answer.len() as u64 <= self.limits.answer_bytes_max || is_mark(&answer);
         let answer = if is_small { answer } else { Bytes::new() };
         self.answer_bytes += answer.len() as u64;
         self.answers.insert(write.sequence, answer);
@@ -628,7 +629,7 @@ impl Session {
                 break;
             }
             // An empty value would say that the write was applied.
-            if !answer.is_empty() && answer != SKIPPED {
+            if !answer.is_empty() && !is_mark(answer) {
                 self.answer_bytes -= std::mem::take(answer).len() as u64;
                 changed.push(*sequence);
             }

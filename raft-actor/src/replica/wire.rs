@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Begins a built-in command. It follows the variants of a [`SessionCommand`] that serde writes. The next
-/// byte begins a [receipt](crate::receipt), which never reaches a state machine.
+/// two bytes begin a [receipt](crate::receipt) and an [executed entry](crate::executed).
 const TAG: u8 = 4;
 
 /// Follows the tag. Add new variants at the end.
@@ -74,6 +74,17 @@ impl SessionCommand<()> {
         bytes: &[u8],
         outboxes: fn() -> Vec<&'static str>,
     ) -> Result<(SessionCommand<()>, &[u8]), StateMachineError> {
+        let (head, rest) = SessionCommand::take_head(bytes)?;
+        if let SessionCommand::BuiltIn(BuiltInCommand(BuiltIn::Acknowledge { outbox, .. })) = &head
+            && !outboxes().contains(&outbox.as_str())
+        {
+            return Err(format!("this build has no outbox named {outbox:.80?}").into());
+        }
+        Ok((head, rest))
+    }
+
+    /// Does the same for the request of an executed entry, which every build can apply.
+    pub(crate) fn take_head(bytes: &[u8]) -> Result<(SessionCommand<()>, &[u8]), StateMachineError> {
         let Some((&TAG, bytes)) = bytes.split_first() else { return Ok(crate::stored::take(bytes)?) };
         let (logged, rest) = crate::stored::take(bytes)?;
         let head = SessionCommand::from(match logged {
@@ -83,9 +94,6 @@ impl SessionCommand<()> {
             Logged::SecondClaim(key) => BuiltIn::Claim(LoggedKey::Second(key)),
             Logged::Release(key) => BuiltIn::Release(key),
             Logged::Forget(key, expires) => BuiltIn::Forget(key, expires),
-            Logged::Acknowledge(outbox, _) if !outboxes().contains(&outbox) => {
-                return Err(format!("this build has no outbox named {outbox:.80?}").into());
-            }
             Logged::Acknowledge(outbox, number) => BuiltIn::Acknowledge { outbox: outbox.to_owned(), number },
             Logged::Correct(correction) => BuiltIn::Correct(Box::new(correction.into_owned())),
         });

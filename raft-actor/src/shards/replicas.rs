@@ -253,7 +253,6 @@ impl Replicas {
             group.members.iter().map(|node| (*node, address(node))).collect();
         let impairment = ImpairmentWatch::default();
         let builder = with_storage(&router.groups, self.storage.clone(), id, Untyped).await?;
-        router.replicas.follow_upgrade(&router.map_node).await;
         let builder = builder.members(members).config(router.config.clone()).following_cluster_version();
         let builder = match group.members_index {
             None => builder,

@@ -26,7 +26,6 @@ pub(super) async fn follow_versions(router: Arc<Router>) {
     router.map.wait_for(|map| !map.shards.is_empty()).await;
     let mut logged: Vec<NodeId> = Vec::new();
     loop {
-        router.replicas.follow_upgrade(&router.map_node).await;
         let Release { version, decided, .. } = release(&router);
         if decided < version {
             let nodes: Vec<NodeId> = agree_on_version(&router, version).await;

@@ -5,7 +5,7 @@
 
 use std::{any::Any, sync::Arc, time::Duration};
 
-use super::{StateMachineError, TableInfo, key_backend::KeyBackend};
+use super::{StateMachineError, TableInfo, execution::Executor, key_backend::KeyBackend};
 use crate::{
     error::{ReadError, SnapshotError},
     types::ClusterTime,
@@ -26,6 +26,11 @@ pub trait Backend {
 
     /// `None` means that all idempotency keys stay in memory.
     fn keys(&mut self) -> Option<&mut dyn KeyBackend> {
+        None
+    }
+
+    /// `None` means that the log keeps getting commands.
+    fn executor(&mut self) -> Option<&mut dyn Executor> {
         None
     }
 

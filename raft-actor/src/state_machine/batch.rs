@@ -7,12 +7,15 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     ApplyCorrection, Backend, Digest, Encoding, FeedView, KeyRecords, MachineInfo, Position, RecordChange,
-    Records, StateMachine, StateMachineError, encode, needs_restore, outside_command,
+    Records, StateMachine, StateMachineError, encode,
+    execution::{KeepAnswer, Run},
+    needs_restore, outside_command,
     own_snapshots::{self, MissingRestore},
     position_in,
 };
 use crate::{
     entry::{SnapshotMeta, SnapshotView},
+    error::WriteError,
     types::ClusterTime,
 };
 
@@ -93,6 +96,17 @@ pub trait BatchStateMachine: Sized + Send + 'static {
     ///
     /// An error stops the node. No client of this batch gets an output.
     fn apply_batch(&mut self, batch: &mut Batch<'_, Self>) -> Result<(), StateMachineError>;
+
+    /// Executes a run on the leader of a store.
+    #[doc(hidden)]
+    fn execute_batch(
+        &mut self,
+        run: &mut Run<'_>,
+        keep: KeepAnswer<'_, Self::Output>,
+    ) -> Result<(), StateMachineError> {
+        let _ = (run, keep);
+        Err("only a store with sessions executes runs".into())
+    }
 
     /// See [`StateMachine::next_deadline`]. The node calls this method only after each batch.
     fn next_deadline(&self) -> Option<ClusterTime> {
@@ -446,6 +460,24 @@ impl<'a, M: BatchStateMachine> Batch<'a, M> {
         self.source.encoded_command()
     }
 
+    /// See [`BatchSource::is_executed`].
+    #[doc(hidden)]
+    pub fn is_executed(&self) -> bool {
+        self.source.is_executed()
+    }
+
+    /// See [`BatchSource::executed_entry`].
+    #[doc(hidden)]
+    pub fn executed_entry(&self) -> Option<Bytes> {
+        self.source.executed_entry()
+    }
+
+    /// See [`BatchSource::answer`].
+    #[doc(hidden)]
+    pub fn answer(&mut self, answer: Option<Result<M::Output, WriteError>>) {
+        self.source.answer(answer);
+    }
+
     /// See [`BatchSource::refuse`].
     pub(crate) fn refuse(&mut self, is_in_session: bool) {
         self.source.refuse(is_in_session);
@@ -492,6 +524,24 @@ pub trait BatchSource<M: BatchStateMachine> {
     #[doc(hidden)]
     fn encoded_command(&self) -> &[u8] {
         &[]
+    }
+
+    /// Returns whether the batch begins with the switch of a store, or follows it. No entry then has a command.
+    #[doc(hidden)]
+    fn is_executed(&self) -> bool {
+        false
+    }
+
+    /// Returns the bytes of the last entry, if it is an executed one.
+    #[doc(hidden)]
+    fn executed_entry(&self) -> Option<Bytes> {
+        None
+    }
+
+    /// Replaces the reply to an executed entry. With `None`, its client gets what the run has kept.
+    #[doc(hidden)]
+    fn answer(&mut self, answer: Option<Result<M::Output, WriteError>>) {
+        let _ = answer;
     }
 
     /// See [`Batch::records`].

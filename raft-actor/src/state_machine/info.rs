@@ -21,6 +21,8 @@ pub struct MachineInfo {
     pub has_receipts: bool,
     /// Whether the result of an entry is the rows that it changes, and not its output.
     pub has_rows: bool,
+    /// Whether `execute_batch` works, if the backend has an executor.
+    pub takes_runs: bool,
     /// How the records in the database contain the idempotency keys.
     pub key_records: KeyRecords,
     /// Returns the names of the outboxes whose acknowledgements the state machine applies.
@@ -49,6 +51,7 @@ impl MachineInfo {
         checks_commands: false,
         has_receipts: false,
         has_rows: false,
+        takes_runs: false,
         key_records: KeyRecords::Single,
         outbox_names: Vec::new,
         check_correction: |_| Err("this build has no tables".into()),

@@ -23,7 +23,7 @@ pub trait KeyBackend {
     fn chunks(&self) -> Arc<dyn ChunkStore>;
 
     /// Does the same as `load_records`, but passes the chunks to `visit`, in ascending order.
-    fn load_without_chunks(&mut self, visit: Option<VisitChunk<'_>>) -> Result<Records, StateMachineError>;
+    fn load_without_chunks(&mut self, visit: VisitChunk<'_>) -> Result<Records, StateMachineError>;
 
     /// Does the same as `snapshot`, but the view first writes the bytes of all chunks.
     fn snapshot_with_chunks(&mut self) -> Result<SnapshotView, StateMachineError>;
@@ -44,12 +44,6 @@ pub trait ChunkStore: Debug + RefUnwindSafe + Send + Sync {
     fn read(&self, name: &[u8]) -> Vec<u8>;
 
     fn write(&self, changes: Vec<RecordChange>);
-
-    /// Identifies the transaction, which can span many batches.
-    fn transaction(&self) -> u64;
-
-    /// Returns the last transaction that a failed batch has aborted.
-    fn aborted(&self) -> Option<u64>;
 
     /// Tells the database how much space all chunks take.
     fn note_size(&self, chunks: u64, bytes: u64);

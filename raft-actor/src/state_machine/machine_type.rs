@@ -20,6 +20,7 @@ pub(crate) struct MachineType {
     pub(crate) restores_atomically: bool,
     pub(crate) has_receipts: bool,
     has_rows: bool,
+    pub(crate) takes_runs: bool,
     pub(crate) encoding: Encoding,
     /// Identifies the executable and the type.
     pub(crate) build: fn() -> u64,
@@ -62,6 +63,7 @@ impl MachineType {
                 restores_atomically: S::INFO.restores_atomically,
                 has_receipts: S::INFO.has_receipts,
                 has_rows: S::INFO.has_rows,
+                takes_runs: S::INFO.takes_runs,
                 encoding: S::ENCODING,
                 build: build_of::<S>,
                 check_command: |command| panic_as_error(|| S::decode_command(command).map(drop)),

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::StateMachineError;
+use crate::types::LogIndex;
 
 /// A table or an index. `GET /raft/v1/tables` returns it to viewers, so it contains no data of a row.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,3 +75,10 @@ pub enum Corrected {
 
 /// Applies a correction. An error fails its entry, like that of a command.
 pub type ApplyCorrection<'a> = &'a mut dyn FnMut(&Correction) -> Result<Corrected, StateMachineError>;
+
+impl Correction {
+    /// Keys and values are the data of users, so they stay out of the node's log.
+    pub fn log(&self, index: LogIndex) {
+        tracing::warn!(%index, table = self.table, caller = self.caller, "an operator has corrected a row");
+    }
+}

@@ -48,6 +48,10 @@ pub(super) fn of_failed_command(status: &Status, group: Option<GroupId>) -> Opti
         );
         return Some(ProblemKind::ReplayFailed.alarm(message));
     }
+    if let Some(problem) = &status.store_problem {
+        let message = format!("The store{place} can't do its own work: {problem}. Commands continue.");
+        return Some(ProblemKind::ApplyFailed.alarm(message));
+    }
     let failure = status.recent_apply_failure.as_ref()?;
     let message = format!(
         "The state machine{place} has failed {failure}. Fix the application. This alarm ends after ten \

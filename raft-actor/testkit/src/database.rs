@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::stored::OwnDatabase;
 use raft_actor::{
     entry::SnapshotView,
-    internal::{Backend, SharedMonitor},
+    internal::{Backend, SharedMonitor, execution::Executor},
     state_machine::{
         Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, FeedView, RecordChange, Records,
         StateMachine, StateMachineError,
@@ -198,6 +198,10 @@ impl<M: StateMachine> BatchStateMachine for DurableMachine<M> {
 impl<M: StateMachine> Backend for DurableMachine<M> {
     fn monitor(&self) -> Option<SharedMonitor> {
         self.own.as_ref()?.1.clone()
+    }
+
+    fn executor(&mut self) -> Option<&mut dyn Executor> {
+        self.own()?.executor()
     }
 
     /// `load_records` restores the last commit.

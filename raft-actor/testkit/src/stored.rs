@@ -3,7 +3,7 @@
 
 use raft_actor::{
     BatchStateMachine, NodeId, StartError, StateMachine, StateMachineError,
-    internal::SharedMonitor,
+    internal::{SharedMonitor, execution::Executor},
     runtime::BoxFuture,
     state_machine::{RecordChange, Records},
 };
@@ -23,6 +23,8 @@ pub trait OwnDatabase {
     /// Switches to the database on the disk of a node.
     fn open(&mut self, node: NodeId, disk: &dyn Disk) -> Result<(), StartError>;
     fn monitor(&self) -> Option<SharedMonitor>;
+    fn executor(&mut self) -> Option<&mut dyn Executor>;
+
     fn records(&mut self) -> Result<Option<Records>, StateMachineError>;
     /// Ends a batch.
     fn commit(&mut self, changes: Vec<RecordChange>) -> Result<(), StateMachineError>;

@@ -239,7 +239,10 @@ impl From<WriteError> for ApiError {
             WriteError::NotYet { .. } => (ErrorKind::Conflict, None, Some(Reason::NotYet)),
             // These two have only a text, which can come from another node.
             WriteError::Unreachable { reason } => (ErrorKind::Unavailable, None, Reason::of(reason)),
-            WriteError::Rejected { reason } => (ErrorKind::Invalid, None, Reason::of(reason)),
+            WriteError::Rejected { reason } => match Reason::of(reason) {
+                Some(Reason::Duplicate) => (ErrorKind::Conflict, None, Some(Reason::Duplicate)),
+                reason => (ErrorKind::Invalid, None, reason),
+            },
             // For an unknown outcome, and for variants that a later version may add.
             _ => (ErrorKind::Unknown, None, None),
         };

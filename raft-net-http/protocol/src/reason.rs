@@ -29,6 +29,8 @@ pub enum Reason {
     ApplicationFailed,
     /// The command needs a version that not all members have. A retry succeeds after their upgrade.
     NotYet,
+    /// The store has refused the command, because a key exists, or a unique index has the value.
+    Duplicate,
 }
 
 pub(crate) fn replica_not_started(node: NodeId) -> String {

@@ -86,7 +86,8 @@ fn own_output<C: Call<O>, O>(output: O) -> Result<C::Output, Error> {
 /// `Clone`, `Debug`, `PartialEq`, `Serialize` and `Deserialize`, so the program needs the crate `serde`.
 ///
 /// For a store, write `fn apply(&mut Transaction) -> StoreResult<Output>`. Each function then returns a
-/// `StoreResult` of its output type.
+/// `StoreResult` of its output type. The method `is_err` of the outputs is true for each `Err` among those
+/// types, and suits `Store::is_refusal`.
 #[macro_export]
 macro_rules! commands {
     (
@@ -106,6 +107,18 @@ macro_rules! commands {
         #[derive(Clone, Debug, PartialEq, ::serde::Serialize, ::serde::Deserialize)]
         $(#[$outputs_attribute])*
         $outputs_visibility enum $outputs { $(#[allow(missing_docs)] $name($output)),+ }
+
+        impl $outputs {
+            /// Returns whether the output of the command is a `Result` with an error.
+            #[allow(dead_code)]
+            $outputs_visibility fn is_err(&self) -> bool {
+                #[allow(unused_imports)]
+                use $crate::internal::NoResult as _;
+                match self {
+                    $($outputs::$name(output) => $crate::internal::OwnOutput(output).is_err()),+
+                }
+            }
+        }
 
         impl $commands {
             /// Calls the function of this command.

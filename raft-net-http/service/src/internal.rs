@@ -24,3 +24,23 @@ impl<O, E> Applied<O> for Result<O, E> {
         own.map(variant)
     }
 }
+
+/// Lets `commands!` ask an output of any type whether it is an `Err`. The inherent method comes first.
+pub struct OwnOutput<'a, T>(pub &'a T);
+
+impl<T, E> OwnOutput<'_, Result<T, E>> {
+    /// See [`Result::is_err`].
+    pub fn is_err(&self) -> bool {
+        self.0.is_err()
+    }
+}
+
+/// The method for all other types.
+pub trait NoResult {
+    /// Returns `false`.
+    fn is_err(&self) -> bool {
+        false
+    }
+}
+
+impl<T> NoResult for OwnOutput<'_, T> {}

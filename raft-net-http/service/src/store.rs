@@ -13,9 +13,9 @@ use raft_actor::StateMachineError;
 use raft_actor_client::ApiError;
 #[doc(inline)]
 pub use raft_storage_file::store::{
-    AnyTable, Cursor, CustomKey, Duplicate, FeedTable, Index, Key, MalformedCursor, NotReady, OutboxTable,
-    Page, Prefix, Rows, Scan, Sequence, Store, StoreError, StoreMachine, StoreQueries, StoreResult, Table,
-    Transaction, View, newtype_key, tables,
+    AnyTable, Cursor, CustomKey, FeedTable, Index, Key, MalformedCursor, NotReady, OutboxTable, Page, Prefix,
+    Rows, Scan, Sequence, Store, StoreError, StoreMachine, StoreQueries, StoreResult, Table, Transaction,
+    View, newtype_key, tables,
 };
 #[cfg(feature = "simulator")]
 #[doc(inline)]
@@ -39,6 +39,7 @@ use crate::{
 /// # impl Store for Notes {
 /// #     type Command = (); type Output = (); const TABLES: &[&dyn AnyTable] = TABLES;
 /// #     fn apply(_: &mut Transaction, _: Position, (): ()) -> StoreResult<()> { Ok(()) }
+/// #     fn is_refusal(_: &()) -> bool { false }
 /// # }
 /// use raft_service::{Error, store::StoreService, web};
 ///
@@ -75,6 +76,9 @@ fn place(settings: &Settings) -> Result<Place, StateMachineError> {
 
 impl From<StoreError> for Error {
     fn from(error: StoreError) -> Error {
+        if error.is_temporary() {
+            return Error::new(ErrorKind::Unavailable, error.to_string());
+        }
         // The cause can quote paths and stored values, which a client must not see.
         tracing::error!("a read has failed: {error}");
         let message = "this node cannot read its database; use another node, and see the log of this one";

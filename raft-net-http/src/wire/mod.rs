@@ -123,7 +123,7 @@ impl FrameLimits {
     /// Returns the frame size that the messages of a node need, if the default is too small. A command that
     /// fits into no frame would block the replication of all later ones.
     pub(crate) fn bytes_beyond_default(config: &raft_actor::Config) -> Option<usize> {
-        let payload = config.command_bytes_max.max(config.append_bytes_max).max(config.snapshot_chunk_bytes);
+        let payload = config.entry_bytes_max().max(config.append_bytes_max).max(config.snapshot_chunk_bytes);
         let bytes = u32::try_from(payload.saturating_add(HEADERS_BYTES_MAX)).unwrap_or(u32::MAX) as usize;
         (bytes > FrameLimits::default().frame_bytes_max).then_some(bytes)
     }

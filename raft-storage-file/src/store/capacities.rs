@@ -1,7 +1,7 @@
 //! The capacities of the queues. Replicas must agree on them, even while their builds declare different ones.
 //!
-//! Each node stores what its build declares when it first opens a queue, and again when a new version of the
-//! application comes into force. Programs of release 0.1.3 change a capacity in that way.
+//! The leader logs what its build declares for a new queue, and again when a new version begins. Before the
+//! switch, each node stores that itself. Programs of release 0.1.3 change a capacity in that way.
 //!
 //! Their row also has the [shapes of the keys](super::key_shapes).
 

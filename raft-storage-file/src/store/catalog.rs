@@ -46,6 +46,31 @@ impl Catalog {
         if version > own_version {
             return Ok(());
         }
+        if position.membership.logs_rows() {
+            return self.check_switched(schema, version, has_rows);
+        }
+        // The entry that raises the version still has the old one.
+        let has_begun: bool = position.last > position.membership_log_id;
+        self.compare(schema, (version, if has_begun { version } else { 0 }), has_rows)
+    }
+
+    /// Does the same after the switch, when the catalog says which version has begun.
+    pub(super) fn check_switched(
+        &self,
+        schema: Schema,
+        members_version: u32,
+        has_rows: &dyn Fn(&str) -> Result<bool, StoreError>,
+    ) -> Result<(), StoreError> {
+        self.compare(schema, (members_version, self.version), has_rows)
+    }
+
+    /// `begun` is the version whose fills and drops must all have begun, or 0.
+    fn compare(
+        &self,
+        schema: Schema,
+        (version, begun): (u32, u32),
+        has_rows: &dyn Fn(&str) -> Result<bool, StoreError>,
+    ) -> Result<(), StoreError> {
         let (next, refuse) = (version + 1, |message: String| Err(StoreError::new(message)));
         for (name, head) in &self.indexes {
             let Some(info) = schema.named(name).and_then(|it| it.as_index()).map(AnyIndex::info) else {
@@ -69,9 +94,7 @@ impl Catalog {
                 return refuse(format!("an earlier table or index had the name `{name}`; choose a new one"));
             }
         }
-        // The entry that raises the version still has the old one.
-        let has_begun: bool = position.last > position.membership_log_id;
-        match self.next_start(schema, version).filter(|_| has_begun) {
+        match self.next_start(schema, begun).filter(|_| begun > 0) {
             None => Ok(()),
             Some(Start::Fill(index)) => refuse(format!(
                 "the data is at version {version}, and lacks the index `{}`; declare it with \

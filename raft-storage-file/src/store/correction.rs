@@ -4,7 +4,7 @@
 //! it alike, even if that build has withdrawn the permission.
 
 use raft_actor::{
-    LogIndex, StateMachineError,
+    StateMachineError,
     internal::{Corrected, Correction, offline::Tokens},
 };
 
@@ -48,12 +48,11 @@ impl Transaction<'_> {
             return Ok(Corrected::Changed);
         }
         let written =
-            self.set_row(table.identity().0, &key, correction.new.as_deref().map(<[u8]>::to_vec))?;
-        Ok(written.map_or(Corrected::Duplicate, |_| Corrected::Done))
+            self.set_row(table.identity().0, &key, correction.new.as_deref().map(<[u8]>::to_vec));
+        match written {
+            Err(error) if error.is_duplicate() => Ok(Corrected::Duplicate),
+            written => written.map(|_| Corrected::Done),
+        }
     }
 }
 
-/// Keys and values are the data of users, so they stay out of the node's log.
-pub(super) fn log(index: LogIndex, Correction { caller, table, .. }: &Correction) {
-    tracing::warn!(%index, table, caller, "an operator has corrected a row");
-}

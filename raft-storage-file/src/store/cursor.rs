@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, ops::Bound};
 
-use super::{error::StoreError, health::Health};
+use super::{error::StoreError, health::Health, overlay::Merged};
 use crate::store_format::{Raw, Row, verified_row};
 
 pub(super) type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
@@ -20,6 +20,7 @@ pub(super) enum Cursor<'a> {
     /// A range of the pending transaction can't outlive the lock of the database. A commit would avoid that,
     /// but the next batch would then copy its pages again. A range would also outlive the end of a lease.
     Paged(Pages<'a>),
+    Merged(Merged<'a>),
 }
 
 pub(super) trait PageSource: Sync {
@@ -77,6 +78,7 @@ impl<'a> Cursor<'a> {
                 if is_forward { range.next() } else { range.next_back() }.map(verified_row).transpose()
             }),
             Cursor::Paged(pages) => pages.step(is_forward),
+            Cursor::Merged(merged) => health.guard(|| merged.step(is_forward)),
         }
     }
 }

@@ -9,7 +9,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU32, AtomicU64, Ordering},
     },
 };
 
@@ -38,6 +38,8 @@ use crate::store_format::{
 /// A commit reads every changed page again, so a transaction must not grow far beyond the cache.
 const EVICTED_PAGES_MAX: u64 = 1024;
 
+type BatchWork<'a> = &'a mut dyn FnMut(&WriteTransaction) -> Result<Vec<RecordChange>, StateMachineError>;
+
 pub(super) struct Database {
     /// `None` if the database is closed, or was too damaged to open.
     open: Mutex<Option<Open>>,
@@ -45,6 +47,8 @@ pub(super) struct Database {
     handles: Option<Handles>,
     /// Their value after the last batch.
     capacities: Mutex<Arc<Capacities>>,
+    /// The version in the membership of the state.
+    members_version: AtomicU32,
     /// The sum of [`Change::copied_bytes`] since the start.
     copied_bytes: AtomicU64,
     pub(super) leases: Leases,
@@ -108,6 +112,7 @@ impl Database {
             health,
             handles: Some(handles),
             capacities: Mutex::default(),
+members_version: 1.into(),
             copied_bytes: 0.into(),
             leases: Leases::default(),
             chunks: chunks::Shared::default(),
@@ -122,6 +127,7 @@ impl Database {
             health,
             handles: None,
             capacities: Mutex::default(),
+members_version: 1.into(),
             copied_bytes: 0.into(),
             leases: Leases::default(),
             chunks: chunks::Shared::default(),
@@ -173,6 +179,14 @@ impl Database {
         self.capacities.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    pub(super) fn members_version(&self) -> u32 {
+        self.members_version.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_members_version(&self, version: u32) {
+        self.members_version.store(version, Ordering::Relaxed);
+    }
+
     /// Reads the capacities of the last commit.
     pub(super) fn load_capacities(&self, has_entries: bool) -> Result<(), StoreError> {
         let stored = self.access(&mut self.lock(), |open| {
@@ -211,22 +225,27 @@ impl Database {
 
     /// Adds a batch to the pending transaction. An error or a panic also undoes its earlier batches, so the
     /// node must apply them again from the log.
-    pub(super) fn write(
-        &self,
-        batch: &mut dyn FnMut(&WriteTransaction) -> Result<Vec<RecordChange>, StateMachineError>,
-    ) -> Result<(), StateMachineError> {
+    pub(super) fn write(&self, batch: BatchWork<'_>) -> Result<(), StateMachineError> {
+        self.run_batch(batch, true)
+    }
+
+    /// Does the same for a batch that writes nothing, and so needs no flush.
+    pub(super) fn read_in_batch(&self, batch: BatchWork<'_>) -> Result<(), StateMachineError> {
+        self.run_batch(batch, false)
+    }
+
+    fn run_batch(&self, batch: BatchWork<'_>, writes: bool) -> Result<(), StateMachineError> {
         let mut slot = self.lock();
         self.leases.leave_transaction(|| {
             Ok(Commit { rows: self.access(&mut slot, |open| open.read(ROWS))?, usage: self.usage() })
         })?;
         let pending = self.access(&mut slot, Open::transaction)?;
-        self.chunks.lock().lent = Some((pending.number, pending.write().clone()));
+        self.chunks.lock().lent = Some(pending.write().clone());
         let outcome = catch_unwind(AssertUnwindSafe(|| batch(pending.write())));
         self.chunks.lock().lent = None;
         let records = match outcome {
             Ok(Ok(records)) => records,
             failed => {
-                self.chunks.lock().aborted = Some(pending.number);
                 // During a panic, redb would leak the pages of the transaction instead of aborting it. The
                 // next access reports an error of the abort.
                 let _ = self.health.guard(|| Ok(pending.into_write().abort()?));
@@ -235,9 +254,11 @@ impl Database {
             }
         };
         Ok(self.access(&mut slot, |open| {
-            self.store(pending.write(), records)?;
+            if writes {
+self.store(pending.write(), records)?;
+}
             let evictions = open.redb.cache_stats().evictions() - pending.evictions_at_start;
-            (open.pending, open.has_changes) = (Some(pending), true);
+            (open.pending, open.has_changes) = (Some(pending), open.has_changes || writes);
             if evictions > EVICTED_PAGES_MAX { open.commit() } else { Ok(()) }
         })?)
     }

@@ -206,7 +206,7 @@ impl Dump {
             &database,
             Box::new(|tables| {
                 tables.enter_version(version);
-                tables.start_in(version)?;
+                tables.begin_version(version)?;
                 fill(tables)
             }),
         )?;

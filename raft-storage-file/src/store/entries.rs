@@ -3,11 +3,10 @@
 //! An entry is a row without a value. Its key is the name of the index, the row's key in the index, and the
 //! row's own key.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use super::{
-    error::StoreError,
-    index::Duplicate,
+    error::{Cause, StoreError},
     key::{Encode, after, row_key},
     table::AnyIndex,
     transaction::{Transaction, View},
@@ -18,6 +17,12 @@ pub(super) struct Entry {
     bytes: Vec<u8>,
     /// Where the row's own key begins.
     own_key_at: usize,
+}
+
+impl Entry {
+    pub(super) fn size(&self) -> usize {
+        self.bytes.len()
+    }
 }
 
 /// Returns the entry of a row in each of these indexes, which have the same table. `key` includes its name.
@@ -53,6 +58,24 @@ impl View<'_> {
             }
         }
         Ok(false)
+    }
+
+    /// Returns the entries that a stored row may have. A fill stops at a row on which its function panics, so
+    /// that row has none, and a command or a correction can mend it.
+    fn stored_entries(&self, indexes: &[&dyn AnyIndex], key: &[u8]) -> Result<Vec<Option<Entry>>, StoreError> {
+        let (value, heads) = (self.get_raw(key)?, &self.catalog()?.indexes);
+        let is_filling = |index: &dyn AnyIndex| heads.get(index.info().name).is_some_and(|it| it.below.is_some());
+        if self.is_plain() || value.is_none() || !indexes.iter().any(|index| is_filling(*index)) {
+            return entries_of(indexes, key, value.as_deref());
+        }
+        let entry = |&index: &&dyn AnyIndex| {
+            match catch_unwind(AssertUnwindSafe(|| entries_of(&[index], key, value.as_deref()))) {
+                Ok(entries) => entries.map(|mut it| it.pop().flatten()),
+                Err(_) if is_filling(index) => Ok(None),
+                Err(panic) => resume_unwind(panic),
+            }
+        };
+        indexes.iter().map(entry).collect()
     }
 
     /// Checks a row or an entry for a new build: its functions must not panic, and must give the stored
@@ -94,28 +117,31 @@ impl View<'_> {
 }
 
 impl Transaction<'_> {
-    /// Writes or removes a row together with its entries, and returns whether it was there.
+    /// Writes or removes a row together with its entries, and returns whether a removed one was there. A
+    /// duplicate changes nothing, so the application may ignore that error.
     pub(super) fn set_row(
         &mut self,
         table: &str,
         key: &[u8],
         value: Option<Vec<u8>>,
-    ) -> Result<Result<bool, Duplicate>, StoreError> {
+    ) -> Result<bool, StoreError> {
         let mut indexes: Vec<&dyn AnyIndex> =
             self.schema.indexes().filter(|it| it.info().table == table).collect();
         if indexes.is_empty() {
-            return self.set(key, value).map(Ok);
+            return self.set(key, value);
         }
         let heads = &self.catalog()?.indexes;
         indexes.retain(|index| heads.contains_key(index.info().name));
-        let old: Vec<Option<Entry>> = self.noted(entries_of(&indexes, key, self.get_raw(key)?.as_deref()))?;
+        let old: Vec<Option<Entry>> = self.noted(self.stored_entries(&indexes, key))?;
         let new: Vec<Option<Entry>> = self.noted(entries_of(&indexes, key, value.as_deref()))?;
         let changes = || indexes.iter().zip(old.iter().zip(&new)).filter(|(_, (old, new))| old != new);
         for (index, (_, new)) in changes().filter(|(index, _)| index.info().is_unique) {
             if let Some(new) = new
                 && self.has_duplicate(new)?
             {
-                return Ok(Err(Duplicate { index: index.info().name }));
+                let name: &'static str = index.info().name;
+let message = format!("another row has the same key in the unique index `{name}`");
+return Err(StoreError::of(Cause::Duplicate { index: Some(name) }, message));
             }
         }
         for (index, (old, new)) in changes() {
@@ -126,7 +152,7 @@ impl Transaction<'_> {
                 self.set_derived(&new.bytes, Some(Vec::new()))?;
             }
         }
-        self.set(key, value).map(Ok)
+        self.set(key, value)
     }
 
     fn remove_entry(&mut self, index: &dyn AnyIndex, entry: &Entry) -> Result<(), StoreError> {
@@ -151,8 +177,9 @@ impl Transaction<'_> {
         let appended: usize =
             if is_unique { 0 } else { self.append(entries.iter().map(|it| (&it.bytes[..], &[][..])))? };
         for entry in &entries[appended..] {
-            let is_new: bool = !self.set_derived(&entry.bytes, Some(Vec::new()))?;
-            duplicates += u64::from(is_new && is_unique && self.has_duplicate(entry)?);
+            let is_new: bool = is_unique && self.get_raw(&entry.bytes)?.is_none();
+            duplicates += u64::from(is_new && self.has_duplicate(entry)?);
+            self.set_derived(&entry.bytes, Some(Vec::new()))?;
         }
         Ok(duplicates)
     }

@@ -2,29 +2,73 @@
 
 use std::{fmt, io, panic::resume_unwind};
 
-/// The database has failed, or a table does not match its declaration. Pass it on with `?`.
+use raft_actor::OutboxFull;
+
+/// The store refuses a write, a table does not match its declaration, or the database has failed. Pass it on
+/// with `?`. The command then changes nothing, and its client gets:
 ///
-/// Only the store creates this error, so it is never the result of a command.
+/// | Cause | Status | A retry with the same key |
+/// |---|---|---|
+/// | An existing key, or a duplicate in a unique index | 409 | gets the same |
+/// | [`NotReady`], [`OutboxFull`] or an undecodable row | 503 | runs the command again |
+/// | Anything else | 400 | gets the same |
+///
+/// To return an output of your own for the first row, test [`StoreError::is_duplicate`].
 #[derive(Clone, Debug)]
 pub struct StoreError {
     pub(super) message: String,
     /// Set if the disk or the file has failed. It determines the exit code of a start.
     pub(super) io_kind: Option<io::ErrorKind>,
+    pub(super) cause: Cause,
+}
+
+/// What decides the response to a command.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Cause {
+    Duplicate { index: Option<&'static str> },
+    Later,
+    TooLarge,
+    Undecodable,
+    Other,
 }
 
 impl StoreError {
+    /// Returns whether a write was refused, because its key exists or a unique index has its value. It has
+    /// changed nothing, so the command can continue.
+    pub fn is_duplicate(&self) -> bool {
+        matches!(self.cause, Cause::Duplicate { .. })
+    }
+
+    /// Returns the name of the unique index that has refused a write.
+    pub fn index(&self) -> Option<&'static str> {
+        if let Cause::Duplicate { index } = self.cause { index } else { None }
+    }
+
+    /// Returns whether this is a [`NotReady`] or an [`OutboxFull`]. This is public only for `raft-service`.
+    #[doc(hidden)]
+    pub fn is_temporary(&self) -> bool {
+        matches!(self.cause, Cause::Later)
+    }
+
     pub(super) fn new(message: String) -> StoreError {
-        StoreError { message, io_kind: None }
+        StoreError::of(Cause::Other, message)
+    }
+
+    pub(super) fn of(cause: Cause, message: String) -> StoreError {
+        StoreError { message, io_kind: None, cause }
+    }
+
+    pub(super) fn of_io(kind: io::ErrorKind, message: String) -> StoreError {
+        StoreError { io_kind: Some(kind), ..StoreError::new(message) }
     }
 
     pub(super) fn no_space(cause: Option<String>) -> StoreError {
-        let message = cause.unwrap_or_else(|| "the disk is full".to_owned());
-        StoreError { message, io_kind: Some(io::ErrorKind::StorageFull) }
+        StoreError::of_io(io::ErrorKind::StorageFull, cause.unwrap_or_else(|| "the disk is full".to_owned()))
     }
 
     /// The node has taken the rows away from a read, and gives its caller `error`.
     pub(super) fn ended(error: &raft_actor::ReadError) -> StoreError {
-        StoreError { message: error.to_string(), io_kind: Some(io::ErrorKind::Interrupted) }
+        StoreError::of_io(io::ErrorKind::Interrupted, error.to_string())
     }
 
     pub(super) fn is_damage(&self) -> bool {
@@ -45,7 +89,7 @@ impl StoreError {
     }
 
     pub(super) fn undecodable(table: &str, cause: impl fmt::Display) -> StoreError {
-        StoreError::new(format!(
+        StoreError::of(Cause::Undecodable, format!(
             "cannot decode a row of the table `{table}`: {cause}; run a build whose types match the data"
         ))
     }
@@ -67,3 +111,32 @@ impl fmt::Display for StoreError {
 }
 
 impl std::error::Error for StoreError {}
+
+impl From<NotReady> for StoreError {
+    fn from(error: NotReady) -> StoreError {
+        StoreError::of(Cause::Later, error.to_string())
+    }
+}
+
+impl From<OutboxFull> for StoreError {
+    fn from(error: OutboxFull) -> StoreError {
+        StoreError::of(Cause::Later, error.to_string())
+    }
+}
+
+/// An index can't be read yet, or no longer. Pass it on with `?`: a command then changes nothing, and
+/// the client gets 503. Code behind the [version](super::View::version) of the index never meets it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NotReady {
+    /// The name of the index.
+    pub index: &'static str,
+}
+
+impl fmt::Display for NotReady {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the index `{}` is not ready; try again later", self.index)
+    }
+}
+
+impl std::error::Error for NotReady {}

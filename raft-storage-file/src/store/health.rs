@@ -28,11 +28,14 @@ impl Health {
         Some(kind(error.to_string()))
     }
 
+    /// Fails if the database has failed.
+    pub(super) fn check(&self) -> Result<(), StoreError> {
+        self.failure.get().map_or(Ok(()), |failure| Err(failure.clone()))
+    }
+
     /// Runs calls of redb, which can panic on a damaged page. They must not include the application's code.
     pub(super) fn guard<T>(&self, call: impl FnOnce() -> Result<T, redb::Error>) -> Result<T, StoreError> {
-        if let Some(failure) = self.failure.get() {
-            return Err(failure.clone());
-        }
+        self.check()?;
         let panicked = |_| Err(redb::Error::Corrupted("redb has panicked".to_owned()));
         catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(panicked).map_err(|error| self.fail(&error))
     }
@@ -64,7 +67,7 @@ impl Health {
     }
 
     fn fail_io(&self, kind: ErrorKind, cause: &dyn std::error::Error) -> StoreError {
-        let mut error = StoreError { message: String::new(), io_kind: Some(kind) };
+        let mut error = StoreError::of_io(kind, String::new());
         let has_advice = matches!(kind, ErrorKind::Unsupported | ErrorKind::ResourceBusy);
         let advice =
             if error.is_damage() || has_advice { "" } else { "; check the disk, and restart the node" };

@@ -1,6 +1,6 @@
 //! The declarations of indexes.
 
-use std::{any::Any, fmt};
+use std::any::Any;
 
 use raft_actor::{
     StateMachineError,
@@ -18,7 +18,7 @@ use super::{
 ///
 /// ```
 /// # use raft_storage_file as raft_service;
-/// use raft_service::store::{self, Index, Table, View};
+/// use raft_service::store::{self, Index, StoreResult, Table, View};
 ///
 /// #[derive(PartialEq, serde::Serialize, serde::Deserialize)]
 /// struct User {
@@ -33,7 +33,7 @@ use super::{
 ///     const BY_TEAM: Index<u64, User, u64> = USERS.partial_index("by_team", |_, user| user.team);
 /// }
 ///
-/// fn members(tables: &View, team: u64) -> Result<Vec<(u64, User)>, Box<dyn std::error::Error>> {
+/// fn members(tables: &View, team: u64) -> StoreResult<Vec<(u64, User)>> {
 ///     // The second `?` passes on `NotReady`.
 ///     Ok(tables.index(BY_TEAM)??.prefix(&team).page(None, 100)?.rows)
 /// }
@@ -88,16 +88,15 @@ impl<K, V> Table<K, V> {
 }
 
 impl<K, V, I> Index<K, V, I> {
-    /// Lets no two rows have the same key. The table then needs
-    /// [`Transaction::try_insert`](super::Transaction::try_insert). A new index is not ready while older rows
-    /// have duplicates.
+    /// Lets no two rows have the same key: the store [refuses](super::StoreError::is_duplicate) the write. A new
+    /// index delays its version while older rows have duplicates.
     pub const fn unique(mut self) -> Self {
         self.info.is_unique = true;
         self
     }
 
-    /// Adds the index to a service that has already run. It fills itself once this
-    /// [version](super::Store::VERSION) is in force. Keep this call in later releases.
+    /// Adds the index to a service that has already run. This [version](super::Store::VERSION)
+    /// begins once the index has filled itself. Keep this call in later releases.
     pub const fn since(mut self, version: u32) -> Self {
         self.info.since = version;
         self
@@ -176,49 +175,3 @@ where
         (Shape::Tuple(vec![I::shape(), K::shape()]), recode_row::<()>)
     }
 }
-
-/// An index can't be read yet, or no longer. A handler that passes it on with `?` responds with 503. In
-/// `apply`, return it as an output for which [`Store::is_retryable`](super::Store::is_retryable) is true.
-/// [`Index`] has an example.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct NotReady {
-    /// The name of the index.
-    pub index: &'static str,
-}
-
-impl fmt::Display for NotReady {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the index `{}` is not ready; try again later", self.index)
-    }
-}
-
-impl std::error::Error for NotReady {}
-
-/// Another row has the same key in a unique index, so nothing was written.
-///
-/// ```
-/// # use {raft_actor::*, raft_storage_file::store::{self, *}};
-/// store::tables! {
-///     const EMAILS: Table<u64, String> = Table::new("emails");
-///     const BY_EMAIL: Index<u64, String, String> = EMAILS.index("by_email", |_, it| it.clone()).unique();
-/// }
-///
-/// fn register(tables: &mut Transaction, id: u64, email: String) -> StoreResult<Result<(), String>> {
-///     Ok(tables.try_insert(EMAILS, &id, &email)?.map_err(|_: Duplicate| format!("{email} is taken")))
-/// }
-/// ```
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Duplicate {
-    /// The name of the index.
-    pub index: &'static str,
-}
-
-impl fmt::Display for Duplicate {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "another row has the same key in the unique index `{}`", self.index)
-    }
-}
-
-impl std::error::Error for Duplicate {}

@@ -3,6 +3,8 @@
 //! While a reader sees an unflushed commit, redb reuses no page, so each commit grows the file. Snapshots and
 //! digests therefore flush after they have opened their view.
 
+mod executor;
+
 use std::{collections::BTreeMap, io, marker::PhantomData, sync::Arc, time::Duration};
 
 use bytes::Bytes;
@@ -12,7 +14,7 @@ use raft_actor::{
     entry::SnapshotMeta,
     internal::{
         AnswerInView, Backend, ChunkReader, ChunkStore, Corrected, KeyBackend, KeyRecords, MachineInfo,
-        ReadView, SharedMonitor, VisitChunk, build_of, is_first_application, outside_command, position_in,
+        ReadView, SharedMonitor, VisitChunk, build_of, execution::Executor, is_first_application, outside_command, position_in,
     },
     state_machine::{RecordChange, Records},
 };
@@ -20,7 +22,6 @@ use raft_actor::{
 use super::{
     Store, StoreQueries,
     capacities::{CAPACITIES_KEY, Capacities},
-    correction,
     database::{Database, chunks::Chunks},
     directory::{Directory, Lock, is_no_space_error},
     error::StoreError,
@@ -30,6 +31,7 @@ use super::{
     opening::Place,
     queue_readers::QueueReaders,
     read_view::lend,
+    run::Uncommitted,
     scrub::Scrub,
     size::Size,
     snapshot,
@@ -48,6 +50,7 @@ const UNFLUSHED_ENTRIES_MAX: u64 = 250_000;
 /// The state machine around a [`Store`]. A remote client names it in `raft_actor_client::connect`.
 pub struct StoreMachine<S> {
     latest: Latest,
+    uncommitted: Uncommitted,
     directory: Directory,
     monitor: Arc<Monitor>,
     unflushed_batches: u32,
@@ -63,7 +66,9 @@ pub struct StoreMachine<S> {
 /// The state after the last batch. The node asks for these parts in methods that can't fail.
 struct Latest {
     view: View<'static>,
-    /// The application's deadline, and that of the store's own next step.
+    /// Whether the state contains the switch. From then on, only a run calls the application's rules.
+    is_switched: bool,
+    /// Until then, the application's deadline, and that of the store's own next step.
     deadline: Option<ClusterTime>,
     own_deadline: Option<ClusterTime>,
     queues: QueueReaders,
@@ -73,15 +78,18 @@ struct Latest {
 impl Latest {
     fn load<S: Store>(database: &Arc<Database>) -> Result<Latest, StoreError> {
         database.load_capacities(!database.position()?.is_empty())?;
+        let members = stored_position(database)?.membership;
+        database.set_members_version(members.version().min(S::VERSION));
         let view = View::frozen(database, Schema(S::TABLES))?;
         view.capacities.check_shapes(view.schema, &|table| view.has_rows(table))?;
-        Latest::of::<S>(&view, database)
+        Latest::of::<S>(&view, database, S::LOGS_ROWS && members.logs_rows())
     }
 
     /// Returns the state of a database that has failed.
     fn unusable(database: Arc<Database>, schema: Schema) -> Latest {
         Latest {
             view: View::current(&database, schema),
+is_switched: false,
             deadline: None,
             own_deadline: None,
             queues: QueueReaders::default(),
@@ -89,13 +97,13 @@ impl Latest {
         }
     }
 
-    fn of<S: Store>(tables: &View<'_>, database: &Arc<Database>) -> Result<Latest, StoreError> {
-        let deadline: Option<ClusterTime> = tables.confirm(S::next_deadline(tables))?;
+    fn of<S: Store>(tables: &View<'_>, database: &Arc<Database>, is_switched: bool) -> Result<Latest, StoreError> {
+        let deadline: Option<ClusterTime> = if is_switched { None } else { tables.confirm(S::next_deadline(tables))? };
         let own_deadline: Option<ClusterTime> = tables.catalog()?.next_step();
         let mut view: View<'static> = View::current(database, tables.schema);
         view.catalog = tables.catalog.clone();
         let queues: QueueReaders = QueueReaders::of(tables, database)?;
-        Ok(Latest { view, deadline, own_deadline, queues, database: database.clone() })
+        Ok(Latest { view, is_switched, deadline, own_deadline, queues, database: database.clone() })
     }
 
     /// Decodes the first row of each table, so that a build with entirely other types does not even start.
@@ -139,6 +147,7 @@ impl<S: Store> StoreMachine<S> {
         let (unflushed_batches, needed_bytes, store) = (0, 0, PhantomData);
         let mut machine = StoreMachine {
             latest,
+uncommitted: Uncommitted::default(),
             directory,
             monitor,
             unflushed_batches,
@@ -156,8 +165,12 @@ impl<S: Store> StoreMachine<S> {
         }
     }
 
-    /// Stores the shapes of the keys and the capacity of each new queue, before a build declares others.
+    /// Stores the shapes of the keys and the capacity of each new queue, before a build declares others. After
+    /// the switch, only the leader does that.
     fn store_capacities(&mut self) -> Result<(), StateMachineError> {
+        if self.latest.is_switched {
+            return Ok(());
+        }
         let database = self.latest.database.clone();
         let version = known_version::<S>(&database.position()?)?;
         let stored = database.capacities();
@@ -187,12 +200,6 @@ impl<S: Store> StoreMachine<S> {
     #[doc(hidden)]
     pub fn unlisted_tables(&self) -> Option<String> {
         unlisted::notice(&self.new_view())
-    }
-
-    /// Commits the batches, without an fsync.
-    #[cfg(feature = "testkit")]
-    pub(super) fn commit(&self) -> Result<(), StoreError> {
-        View::frozen(&self.latest.database, Schema(S::TABLES)).map(drop)
     }
 
     /// Returns a view that has no errors of earlier reads.
@@ -302,7 +309,7 @@ impl<S: Store> StoreMachine<S> {
     }
 
     /// Stores the changes together with the records that `change` returns. It needs no fsync, because the
-    /// log has the commands.
+    /// log has the entries.
     pub(super) fn write(
         &mut self,
         mut change: impl FnMut(&mut Transaction<'_>) -> Result<Vec<RecordChange>, StateMachineError>,
@@ -312,7 +319,8 @@ impl<S: Store> StoreMachine<S> {
             let mut tables = Transaction::new(write, &database, Schema(S::TABLES))?;
             let records = change(&mut tables)?;
             database.end_batch(write, tables.change, &tables.capacities)?;
-            self.latest = Latest::of::<S>(&tables, &database)?;
+            database.set_members_version(tables.members_version);
+self.latest = Latest::of::<S>(&tables, &database, self.latest.is_switched)?;
             self.monitor.note_catalog(tables.catalog()?);
             Ok(records)
         })?;
@@ -335,6 +343,11 @@ impl<S: Store> StoreMachine<S> {
 /// raises the version.
 fn known_version<S: Store>(records: &Records) -> Result<u32, StateMachineError> {
     Ok(position_in(records)?.membership.version().min(S::VERSION))
+}
+
+/// Does the same for the records that a batch has changed.
+fn version_in<S: Store>(records: &[RecordChange]) -> Result<u32, StateMachineError> {
+    known_version::<S>(&records.iter().cloned().filter_map(|(key, value)| Some((key, value?))).collect())
 }
 
 fn stored_position(database: &Database) -> Result<SnapshotMeta, StoreError> {
@@ -371,7 +384,7 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
             while let Some((at, command)) = batch.next_entry()? {
                 entries += 1;
                 may_end_with_members = command.is_none();
-                tables.compares_rows = is_first_application();
+                (tables.compares_rows, tables.view.members_version) = (is_first_application(), at.version);
                 let is_new_version: bool = tables.enter_version(at.version);
                 (has_new_version, time) = (has_new_version || is_new_version, at.time);
                 if outside_command(|| tables.maintain(at))? || is_new_version {
@@ -397,7 +410,7 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
                         let corrected: Corrected = tables.correct(correction)?;
                         deadline = tables.confirm(S::next_deadline(tables))?;
                         if corrected == Corrected::Done {
-                            correction::log(at.id.index, correction);
+                            correction.log(at.id.index);
                         }
                         Ok(corrected)
                     })?;
@@ -406,9 +419,9 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
             let records = Vec::from_iter(batch.records());
             // The entry that raises the version has the old one, and the next entry may meet another build.
             if may_end_with_members {
-                let stored = records.iter().cloned().filter_map(|(key, value)| Some((key, value?)));
-                let version: u32 = known_version::<S>(&stored.collect())?;
-                has_new_version |= tables.enter_version(version);
+let version: u32 = version_in::<S>(&records)?;
+                tables.view.members_version = version;
+has_new_version |= tables.enter_version(version);
                 own_deadline = tables.own_deadline(version, time)?;
             }
             Ok(records)
@@ -516,6 +529,10 @@ impl<S: Store> Backend for StoreMachine<S> {
         Some(self)
     }
 
+    fn executor(&mut self) -> Option<&mut dyn Executor> {
+        S::LOGS_ROWS.then_some(self)
+    }
+
     fn roll_back(&mut self) -> Result<(), StateMachineError> {
         // The failed batch has aborted the pending transaction.
         self.latest = Latest::load::<S>(&self.latest.database)?;
@@ -552,13 +569,11 @@ impl<S: Store> KeyBackend for StoreMachine<S> {
         self.latest.database.clone()
     }
 
-    fn load_without_chunks(&mut self, visit: Option<VisitChunk<'_>>) -> Result<Records, StateMachineError> {
-        let load = || -> Result<Records, StateMachineError> {
-            if let Some(visit) = visit {
-                let mut chunks: Chunks = self.latest.database.frozen_chunks()?;
-                while let Some((name, chunk)) = chunks.next()? {
-                    visit(&name, &chunk)?;
-                }
+    fn load_without_chunks(&mut self, visit: VisitChunk<'_>) -> Result<Records, StateMachineError> {
+        let mut load = || -> Result<Records, StateMachineError> {
+            let mut chunks: Chunks = self.latest.database.frozen_chunks()?;
+            while let Some((name, chunk)) = chunks.next()? {
+                visit(&name, &chunk)?;
             }
             Ok(self.latest.database.records_without_chunks()?)
         };

@@ -16,6 +16,9 @@ use super::{
 };
 use crate::store_format::Row;
 
+/// After its capacity has shrunk, a queue drops this many events for each new one, so that every entry fits.
+const DROPPED_MAX: u64 = 100;
+
 /// The row of a queue that has the empty key. Snapshots contain the names of the fields.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Head {
@@ -71,20 +74,14 @@ impl<E> FeedTable<E> {
 ///
 /// ```
 /// # use {raft_actor::*, raft_storage_file::store::{self, *}};
-/// # struct TryLater;
 /// store::tables! { const MAILS: OutboxTable<String> = OutboxTable::named("mails", 100_000); }
 ///
-/// fn confirm(tables: &mut Transaction, at: Position, text: String) -> StoreResult<Result<(), TryLater>> {
-///     // The event comes first, so that a full outbox leaves the tables unchanged.
-///     if tables.enqueue(MAILS, at, &text)?.is_err() {
-///         return Ok(Err(TryLater));
-///     }
-///     Ok(Ok(()))
+/// fn confirm(tables: &mut Transaction, at: Position, text: String) -> StoreResult<()> {
+///     // With a full outbox, the second `?` undoes the command, and its client gets 503.
+///     tables.enqueue(MAILS, at, &text)??;
+///     Ok(())
 /// }
 /// ```
-///
-/// Let [`Store::is_retryable`](super::Store::is_retryable) return `true` for such a refusal. Otherwise, each
-/// retry with the same idempotency key gets it again.
 #[derive(Debug)]
 pub struct OutboxTable<E>(FeedTable<E>, IsNamed);
 
@@ -178,8 +175,8 @@ impl Transaction<'_> {
         self.push(self.head(feed.name)?, feed, at, event)
     }
 
-    /// Adds an event to the outbox, and returns its number, unless the outbox is full. Call this before you
-    /// change other tables.
+    /// Adds an event to the outbox, and returns its number, unless the outbox is full. Pass that on with
+    /// `??`.
     pub fn enqueue<E: PartialEq + Serialize + DeserializeOwned>(
         &mut self,
         outbox: OutboxTable<E>,
@@ -223,8 +220,8 @@ impl Transaction<'_> {
         self.insert(head_of(name), &(), &head)
     }
 
-    /// Sets the capacity of a [`FeedTable`] or an [`OutboxTable`], to at least one. The next event drops
-    /// those beyond it, but never an undelivered one.
+    /// Sets the capacity of a [`FeedTable`] or an [`OutboxTable`], to at least one. Each new event drops up
+    /// to 100 of those beyond it, but never an undelivered one.
     pub fn set_capacity(&mut self, queue: impl Queue, capacity: u64) -> Result<(), StoreError> {
         // This fails for a queue that is not in `TABLES`.
         self.head(queue.identity().0)?;
@@ -248,8 +245,13 @@ impl Transaction<'_> {
         event: &E,
     ) -> Result<u64, StoreError> {
         let capacity = self.settle_capacity(queue);
-        while head.length >= capacity {
-            let Some(oldest) = self.numbers(queue.name, 0)?.next() else { break };
+        for _ in 0..if self.is_plain() { u64::MAX } else { DROPPED_MAX } {
+            if head.length < capacity {
+                break;
+            }
+            // In a run, a scan from 0 would meet the events that earlier commands have dropped.
+            let first: u64 = if self.is_plain() { 0 } else { head.dropped.saturating_add(1) };
+            let Some(oldest) = self.numbers(queue.name, first)?.next() else { break };
             (head.dropped, head.length) = (oldest?, head.length - 1);
             self.remove(queue.events(), &head.dropped)?;
         }

@@ -10,8 +10,8 @@ use std::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    error::StoreError,
-    index::{Index, NotReady, after_key},
+    error::{NotReady, StoreError},
+    index::{Index, after_key},
     key::{Encode, Key, after, row_key},
     page::{Cursor, Page},
     table::{Table, decode_row},
@@ -54,8 +54,8 @@ impl View<'_> {
         Scan::new(self, table, None)
     }
 
-    /// Begins a scan of all rows in an index. It is not ready before its version is in force, while it fills
-    /// itself, and while a unique index has duplicates. Never treat that as an empty index.
+    /// Begins a scan of all rows in an index. It may not be ready before its version has begun. Pass that on
+    /// with `??`, and never treat it as an empty index.
     #[allow(clippy::type_complexity, reason = "an alias would hide the two errors from the reader")]
     pub fn index<K, V, I>(
         &self,
@@ -67,7 +67,12 @@ impl View<'_> {
                 "the index `{name}` is unknown; add it to `Store::TABLES`"
             ))));
         }
-        let is_ready: bool = self.catalog()?.indexes.get(name).is_some_and(|head| head.is_ready());
+        let catalog = self.catalog()?;
+        let is_ready: bool = match catalog.indexes.get(name) {
+            Some(head) => head.is_ready(),
+            // A new cluster begins its indexes only with its first entry.
+            None => catalog.version == 0 && !self.is_plain() && !self.has_rows(index.table.name)?,
+        };
         Ok(is_ready.then(|| Scan::new(self, index.table, Some(name))).ok_or(NotReady { index: name }))
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use raft_actor::{
     BatchStateMachine, ClusterId, NodeId, StartError, StateMachineError,
-    internal::{Backend, SharedMonitor},
+    internal::{Backend, SharedMonitor, execution::Executor},
     runtime::BoxFuture,
     state_machine::{RecordChange, Records},
 };
@@ -35,6 +35,7 @@ use crate::{
 /// #     fn apply(tables: &mut Transaction, _: Position, (key, value): (u64, u64)) -> StoreResult<()> {
 /// #         tables.insert(MAP, &key, &value)
 /// #     }
+/// #     fn is_refusal(_: &()) -> bool { false }
 /// # }
 /// use raft_actor_testkit::{Chance, Operation, Workload};
 ///
@@ -103,6 +104,10 @@ impl<S: Store> OwnDatabase for Standalone<S> {
 
     fn monitor(&self) -> Option<SharedMonitor> {
         self.machine.monitor()
+    }
+
+    fn executor(&mut self) -> Option<&mut dyn Executor> {
+        self.machine.executor()
     }
 
     fn records(&mut self) -> Result<Option<Records>, StateMachineError> {

@@ -26,6 +26,11 @@ impl Size {
         Size { in_snapshot: bytes + 8, in_pages }
     }
 
+    /// Does the same for a value with its checksum, if there is one.
+    pub(super) fn of_stored(key: &[u8], stored_bytes: Option<usize>) -> Size {
+        stored_bytes.map(|bytes| Size::of_row(key, bytes.saturating_sub(4))).unwrap_or_default()
+    }
+
     /// Returns the space for a new database, with its inner pages and its records.
     pub(super) fn of_database(self) -> u64 {
         self.in_pages + self.in_pages / 8

@@ -1,22 +1,26 @@
 //! A store without a node.
 
-use std::{fmt, io, sync::Arc};
+use std::{fmt, io, panic::resume_unwind, sync::Arc, vec};
 
 use bytes::Bytes;
 use raft_actor::{
-    BatchStateMachine, ClusterTime, Digest, Encoding, FeedView, LogId, NodeId, Position, SnapshotView,
-    StateMachine, StateMachineError,
-    internal::{Backend, MachineInfo},
-    state_machine::Records,
+    BatchStateMachine, ClusterTime, Config, Digest, Encoding, FeedView, LogId, LogIndex, NodeId, Position,
+    SnapshotView, StateMachine, StateMachineError,
+    internal::{
+        Backend, MachineInfo,
+        execution::{Executor, HEADER_BYTES_MAX, RowSource, RunSetup, Work},
+    },
+    state_machine::{RecordChange, Records},
     types::Term,
 };
 
-use super::{Store, StoreError, StoreMachine, StoreResult, Transaction, View, opening::Place};
+use super::{Store, StoreError, StoreMachine, StoreResult, Transaction, View, opening::Place, run::{Fault, Running, keeps_changes}};
 use crate::testing::simulated_disk::SimulatedDisk;
 
 /// The store `S` on a disk in memory, for unit tests and for the [`simulation`](super::simulation). Needs the
 /// feature `simulator` of `raft-service`.
 ///
+/// As in a cluster with the default settings, each command and each `fire` is a transaction of limited size.
 /// It is also a [`StateMachine`], whose `apply` and `fire` take any [`Position`], and panic after an error.
 ///
 /// ```
@@ -28,6 +32,7 @@ use crate::testing::simulated_disk::SimulatedDisk;
 /// #     fn apply(tables: &mut Transaction, _: Position, (key, value): (u64, u64)) -> StoreResult<()> {
 /// #         tables.insert(MAP, &key, &value)
 /// #     }
+/// #     fn is_refusal(_: &()) -> bool { false }
 /// # }
 /// let mut store = Standalone::<Map>::new();
 /// store.apply_at(ClusterTime(0), (1, 10))?;
@@ -60,10 +65,12 @@ impl<S: Store> Standalone<S> {
     ///
     /// # Errors
     ///
-    /// The error of `fire` or `apply`, whose changes are undone.
+    /// The error of `fire` or `apply`, whose changes are undone. So are those of a refusal.
     pub fn apply_at(&mut self, time: ClusterTime, command: S::Command) -> StoreResult<S::Output> {
-        self.advance_to(time)?;
-        self.change(self.last, |tables, at| S::apply(tables, at, command))
+        if self.advance(time)? {
+            self.last.id.index = self.last.id.index.next();
+        }
+        self.command(self.last, command)
     }
 
     /// Does the same as [`Standalone::apply_at`] for an entry without a command.
@@ -72,19 +79,27 @@ impl<S: Store> Standalone<S> {
     ///
     /// The error of `fire`, whose changes are undone.
     pub fn advance_to(&mut self, time: ClusterTime) -> StoreResult<()> {
-        let (id, time) = (LogId::new(Term(1), self.last.id.index.next()), time.max(self.last.time));
-        self.last = Position::new(id).with_time(time).with_version(S::VERSION);
-        self.begin_entry(self.last)
+        self.advance(time).map(drop)
     }
 
-    /// Does what a node does before the command of an entry.
-    fn begin_entry(&mut self, at: Position) -> StoreResult<()> {
-        self.change(at, |tables, at| tables.maintain(at))?;
-        let deadline: Option<ClusterTime> = S::next_deadline(&self.view())?;
-        match deadline {
-            Some(deadline) if deadline <= at.time => self.change(at, S::fire),
-            _ => Ok(()),
-        }
+    /// Returns whether `fire` has taken the new position.
+    fn advance(&mut self, time: ClusterTime) -> StoreResult<bool> {
+        let (id, time) = (LogId::new(Term(1), self.last.id.index.next()), time.max(self.last.time));
+        self.last = Position::new(id).with_time(time).with_version(S::VERSION);
+        self.own_work(self.last)
+    }
+
+    /// Does what a leader does before a request. Returns whether `fire` has changed a row.
+    fn own_work(&mut self, at: Position) -> StoreResult<bool> {
+        self.run(at, |running| Ok(Ok(running.own(Work::Step, at)?.unwrap_or_default())))?;
+        let mut has_fired: bool = false;
+        self.run(at, |running| {
+            if running.tables.confirm(S::next_deadline(running.tables))?.is_none_or(|due| due > at.time) {
+                return Ok(Ok(Vec::new()));
+            }
+            Ok(running.fire(at)?.inspect(|rows| has_fired = !rows.is_empty()))
+        })?;
+        Ok(has_fired)
     }
 
     /// Returns the current tables.
@@ -92,23 +107,59 @@ impl<S: Store> Standalone<S> {
         self.machine.new_view()
     }
 
-    fn change<T>(
+    fn command(&mut self, at: Position, command: S::Command) -> StoreResult<S::Output> {
+        let (mut command, mut output) = (Some(command), None);
+        self.transact(at, &mut |tables| {
+            let at: Position = at.with_version(tables.version()?);
+            let command: S::Command = command.take().expect("a transaction runs once");
+            Ok(keeps_changes::<S>(output.insert(S::apply(tables, at, command)?)))
+        })?;
+        Ok(output.expect("a transaction without a fault has an output"))
+    }
+
+    fn transact(
         &mut self,
         at: Position,
-        change: impl FnOnce(&mut Transaction<'_>, Position) -> StoreResult<T>,
-    ) -> StoreResult<T> {
-        let (mut change, mut output) = (Some(change), None);
-        let written = self.machine.write(|tables| {
-            tables.enter_version(at.version);
-            tables.start_in(at.version)?;
-            output = change.take().map(|change| change(tables, at)).transpose()?;
-            Ok(Vec::new())
+        body: &mut dyn FnMut(&mut Transaction<'_>) -> StoreResult<bool>,
+    ) -> StoreResult<()> {
+        self.run(at, |running| running.transact(WORK, running.entry_bytes_max - HEADER_BYTES_MAX, body))
+    }
+
+    /// Follows the version of `at`, runs `work`, and applies the rows of both at once.
+    fn run(
+        &mut self,
+        at: Position,
+        mut work: impl FnMut(&mut Running<'_, '_>) -> StoreResult<Result<Vec<u8>, Fault>>,
+    ) -> StoreResult<()> {
+        let entry_bytes_max = Config::default().entry_bytes_max() as usize;
+        let setup = RunSetup { is_fresh: true, entry_bytes_max, progress: Arc::default() };
+        let (mut entries, mut fault): (Vec<Bytes>, Option<Fault>) = Default::default();
+        let catalog_at: Position = Position::new(LogId::new(at.id.term, CATALOG)).with_version(at.version);
+        let ran = self.machine.in_run(&setup, &mut |running| {
+            entries.extend(running.own(Work::Catalog, catalog_at)?.map(Bytes::from));
+            work(running)?.map_or_else(|it| fault = Some(it), |rows| entries.push(rows.into()));
+            Ok(())
         });
-        written
+        ran.and_then(|()| self.machine.write_rows(&mut AtOnce(entries.into_iter())))
             .map_err(|error| error.downcast().map_or_else(|it| StoreError::new(it.to_string()), |it| *it))?;
-        // Otherwise, the next error would also undo this change.
-        self.machine.commit()?;
-        Ok(output.expect("a successful write has called its function"))
+        fault.map_or(Ok(()), |fault| Err(fault.unwrap_or_else(|panic| resume_unwind(panic))))
+    }
+}
+
+/// The overlay tells the two entries of a run apart by these indexes, and a caller can pass any other one.
+const CATALOG: LogIndex = LogIndex(u64::MAX);
+const WORK: LogIndex = LogIndex(0);
+
+/// The rows of the only run.
+struct AtOnce(vec::IntoIter<Bytes>);
+
+impl RowSource for AtOnce {
+    fn next_rows(&mut self) -> Result<Option<(LogIndex, Option<Bytes>)>, StateMachineError> {
+        Ok(self.0.next().map(|rows| (CATALOG, Some(rows))))
+    }
+
+    fn records(&mut self) -> Vec<RecordChange> {
+        Vec::new()
     }
 }
 
@@ -132,23 +183,21 @@ impl<S: Store> StateMachine for Standalone<S> {
     const INFO: MachineInfo = StoreMachine::<S>::INFO;
 
     fn apply(&mut self, at: Position, command: S::Command) -> S::Output {
-        self.change(at, |tables, at| S::apply(tables, at, command)).unwrap_or_else(StoreError::raise)
+        self.command(at, command).unwrap_or_else(StoreError::raise)
     }
 
     fn next_deadline(&self) -> Option<ClusterTime> {
-        self.machine.next_deadline()
+        let tables: View<'_> = self.view();
+        let deadlines = S::next_deadline(&tables).and_then(|own| Ok([own, tables.catalog()?.next_step()]));
+        tables.confirm(deadlines).unwrap_or_else(StoreError::raise).into_iter().flatten().min()
     }
 
     fn fire(&mut self, at: Position) {
-        self.begin_entry(at).unwrap_or_else(StoreError::raise);
+        self.own_work(at).unwrap_or_else(StoreError::raise);
     }
 
     fn raise_counters(&mut self, floor: u64) {
-        let raise = |tables: &mut Transaction<'_>, _| {
-            tables.change_catalog(|catalog| catalog.floor = catalog.floor.max(floor))?;
-            S::raise_counters(tables, floor)
-        };
-        self.change(Position::default(), raise).unwrap_or_else(StoreError::raise);
+        self.machine.raise_counters(floor).unwrap_or_else(|error| panic!("{error}"));
     }
 
     fn version(&self) -> u32 {
@@ -206,7 +255,7 @@ impl<S: Store> StateMachine for Standalone<S> {
     }
 
     fn acknowledge_outbox(&mut self, name: &str, number: u64) {
-        self.change(self.last, |tables, _| tables.acknowledge_named(name, number))
+        self.transact(self.last, &mut |tables| tables.acknowledge_named(name, number).map(|()| true))
             .unwrap_or_else(StoreError::raise);
     }
 }

@@ -1,11 +1,11 @@
 //! Fills new indexes and empties dropped tables, a few rows per entry of the log.
 //!
-//! Each replica must take the same steps at the same entries. So a step counts rows, and neither time nor
-//! bytes, and the constants here must never change.
+//! Before the switch, each replica must take the same steps at the same entries. So such a step counts rows,
+//! and neither time nor bytes, and the constants here must never change.
 
 use std::time::Duration;
 
-use raft_actor::{ClusterTime, Position};
+use raft_actor::{ClusterTime, Position, internal::execution::ROW_OVERHEAD};
 
 use super::{
     catalog::{Dropped, IndexHead, Start},
@@ -15,8 +15,8 @@ use super::{
     transaction::{Transaction, View},
 };
 
-const STEP_ROWS: usize = 200;
-const PAUSE: Duration = Duration::from_millis(10);
+pub(super) const STEP_ROWS: usize = 200;
+pub(super) const PAUSE: Duration = Duration::from_millis(10);
 
 impl View<'_> {
     pub(super) fn has_rows(&self, name: &str) -> Result<bool, StoreError> {
@@ -36,13 +36,13 @@ impl View<'_> {
 }
 
 impl Transaction<'_> {
-    /// Called before each entry. Returns whether an index may have become ready, or has gone.
+    /// Called before each plain entry. Returns whether an index may have become ready, or has gone.
     pub(super) fn maintain(&mut self, at: Position) -> Result<bool, StoreError> {
         let has_started: bool = self.start_in(at.version)?;
         if self.catalog()?.next_step().is_none_or(|due| due > at.time) {
             return Ok(has_started);
         }
-        self.step(at.time.after(PAUSE), STEP_ROWS).map(|()| true)
+        self.step(at.time.after(PAUSE), STEP_ROWS, usize::MAX).map(|()| true)
     }
 
     /// Begins what this version asks for, and returns whether there was anything.
@@ -52,37 +52,79 @@ impl Transaction<'_> {
             && let Some(start) = self.catalog()?.next_start(self.schema, version)
         {
             has_started = true;
-            match start {
-                Start::Fill(index) => {
-                    let (table, is_unique): (&str, bool) = (index.info().table, index.info().is_unique);
-                    let below = self.has_rows(table)?.then(|| after(row_key(table, &())).into());
-                    let head =
-                        IndexHead { table: table.to_owned(), is_unique, below, rows: 0, duplicates: 0 };
-                    self.change_catalog(|it| drop(it.indexes.insert(index.info().name.to_owned(), head)))?;
-                }
-                Start::Drop(name, version) => {
-                    let dropped = Dropped { version, has_rows: self.has_rows(name)?, rows: 0 };
-                    self.change_catalog(|catalog| {
-                        catalog.indexes.remove(name);
-                        catalog.dropped.insert(name.to_owned(), dropped);
-                    })?;
-                }
-            }
+            self.start(start)?;
         }
         self.started_version = version;
         Ok(has_started)
     }
 
-    /// Takes one step, and sets the time of the next. Indexes come first, because requests wait for them.
-    pub(super) fn step(&mut self, due: ClusterTime, rows: usize) -> Result<(), StoreError> {
+    fn start(&mut self, start: Start) -> Result<(), StoreError> {
+        match start {
+            Start::Fill(index) => {
+                let (table, is_unique): (&str, bool) = (index.info().table, index.info().is_unique);
+                let below = self.has_rows(table)?.then(|| after(row_key(table, &())).into());
+                let head = IndexHead { table: table.to_owned(), is_unique, below, rows: 0, duplicates: 0 };
+                self.change_catalog(|it| drop(it.indexes.insert(index.info().name.to_owned(), head)))
+            }
+            Start::Drop(name, version) => {
+                let dropped = Dropped { version, has_rows: self.has_rows(name)?, rows: 0 };
+                self.change_catalog(|catalog| {
+                    catalog.indexes.remove(name);
+                    catalog.dropped.insert(name.to_owned(), dropped);
+                })
+            }
+        }
+    }
+
+    /// Begins a version at once, together with its fills and drops.
+    pub(super) fn begin_version(&mut self, version: u32) -> Result<(), StoreError> {
+        self.start_in(version)?;
+        self.change_catalog(|catalog| catalog.version = version)
+    }
+
+    /// Fills the indexes that the membership's version keeps, and begins it once all of them are ready. Until
+    /// then, it drops nothing that works, so a replaced unique index keeps its constraint. Returns a
+    /// description if duplicates delay the version.
+    pub(super) fn approach_version(&mut self, version: u32) -> Result<Option<String>, StoreError> {
+        match self.catalog()?.version {
+            // The plain entries have already seen this version.
+            0 => return self.begin_version(version).map(|()| None),
+            stored if stored >= version => return Ok(None),
+            _ => {}
+        }
+        let (mut is_ready, mut delay): (bool, Option<String>) = (true, None);
+        for index in self.schema.indexes().filter(|it| it.info().since <= version) {
+            let (name, until) = (index.info().name, index.info().until.filter(|until| *until <= version));
+            match (self.catalog()?.indexes.get(name), until) {
+                // Its fill may be stuck, and would then block the others.
+                (Some(head), Some(until)) if head.below.is_some() => self.start(Start::Drop(name, until))?,
+                (None, None) => self.start(Start::Fill(index))?,
+                _ => {}
+            }
+            if let Some(head) = self.catalog()?.indexes.get(name).filter(|_| until.is_none()) {
+                is_ready &= head.is_ready();
+                if head.below.is_none() && head.duplicates > 0 {
+                    delay = Some(format!(
+                        "version {version} waits, because the unique index `{name}` has duplicates; list them \
+                         with `raftctl table duplicates {name}`, and correct their rows"
+                    ));
+                }
+            }
+        }
+        if is_ready { self.begin_version(version).map(|()| None) } else { Ok(delay) }
+    }
+
+    /// Takes one step, and sets the time of the next. Indexes come first, because requests wait for them. The
+    /// step ends with the row that reaches `bytes_max`.
+    pub(super) fn step(&mut self, due: ClusterTime, rows: usize, bytes_max: usize) -> Result<(), StoreError> {
         let catalog = self.catalog()?;
         if let Some((name, head)) = catalog.indexes.iter().find(|(_, head)| head.below.is_some()) {
             let (name, mut head): (String, IndexHead) = (name.clone(), head.clone());
-            self.fill(&name, &mut head, rows)?;
+            self.fill(&name, &mut head, rows, bytes_max)?;
             self.change_catalog(|it| (it.due, _) = (due, it.indexes.insert(name, head)))
         } else if let Some((name, dropped)) = catalog.dropped.iter().find(|(_, it)| it.has_rows) {
             let (name, mut dropped): (String, Dropped) = (name.clone(), dropped.clone());
-            self.empty(&name, &mut dropped, rows)?;
+            self.empty(&name, &mut dropped, rows, bytes_max)?;
             self.change_catalog(|it| (it.due, _) = (due, it.dropped.insert(name, dropped)))
         } else {
             Ok(())
@@ -90,27 +132,39 @@ impl Transaction<'_> {
     }
 
     /// Goes backwards, so that new rows with ascending keys can't prolong it.
-    fn fill(&mut self, name: &str, head: &mut IndexHead, rows: usize) -> Result<(), StoreError> {
+    fn fill(&mut self, name: &str, head: &mut IndexHead, rows: usize, bytes_max: usize) -> Result<(), StoreError> {
         let index = self.schema.named(name).and_then(|it| it.as_index());
         let index =
             index.ok_or_else(|| StoreError::new(format!("`Store::TABLES` lacks the index `{name}`")))?;
         let (mut entries, mut last) = (Vec::new(), None);
+let mut bytes: usize = 0;
         for row in self.raw_scan(&row_key(&head.table, &()), head.below.as_deref())?.rev().take(rows) {
             let (key, value) = row?;
             entries.append(&mut entries_of(&[index], &key, Some(&value))?);
             last = Some(key.into());
+            bytes += entries.last().and_then(Option::as_ref).map_or(0, |it| it.size() + ROW_OVERHEAD);
+            if bytes >= bytes_max {
+                break;
+            }
         }
         head.rows += entries.len() as u64;
-        head.below = last.filter(|_| entries.len() == rows);
+        head.below = last.filter(|_| entries.len() == rows || bytes >= bytes_max);
         head.duplicates += self.fill_entries(index, entries.into_iter().flatten().collect())?;
         Ok(())
     }
 
-    fn empty(&mut self, name: &str, dropped: &mut Dropped, count: usize) -> Result<(), StoreError> {
-        let start: Vec<u8> = row_key(name, &());
-        let rows = self.raw_scan(&start, Some(&after(start.clone())))?.take(count);
-        let keys: Vec<Vec<u8>> = rows.map(|row| Ok(row?.0)).collect::<Result<_, StoreError>>()?;
-        (dropped.rows, dropped.has_rows) = (dropped.rows + keys.len() as u64, keys.len() == count);
+    fn empty(&mut self, name: &str, dropped: &mut Dropped, count: usize, bytes_max: usize) -> Result<(), StoreError> {
+        let (start, mut keys, mut bytes): (Vec<u8>, Vec<Vec<u8>>, usize) = (row_key(name, &()), Vec::new(), 0);
+        for row in self.raw_scan(&start, Some(&after(start.clone())))?.take(count) {
+            let (key, _) = row?;
+            bytes += key.len() + ROW_OVERHEAD;
+            keys.push(key);
+            if bytes >= bytes_max {
+                break;
+            }
+        }
+        dropped.rows += keys.len() as u64;
+        dropped.has_rows = keys.len() == count || bytes >= bytes_max;
         keys.iter().try_for_each(|key| self.set_derived(key, None).map(drop))
     }
 }

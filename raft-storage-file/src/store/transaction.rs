@@ -8,7 +8,7 @@ use std::{
 };
 
 use raft_actor::{
-    Encoding,
+    Encoding, LogIndex,
     internal::{add_changed_row, check_unchanged},
 };
 use redb::{ReadOnlyTable, ReadableTable, WriteTransaction};
@@ -18,13 +18,13 @@ use super::{
     capacities::Capacities,
     cursor::{Cursor, bounds},
     database::{Database, lease::Lease},
-    error::StoreError,
+    error::{Cause, StoreError},
     health::Health,
-    index::Duplicate,
     key::{Key, Prefix, after, row_key},
+    overlay::{Merged, Overlay},
     size::{Change, Size},
     table::{
-        IndexInfo, Schema, Table,
+        Schema, Table,
         catalog::{CATALOG, Catalog},
         decode_row,
     },
@@ -47,6 +47,8 @@ pub struct View<'a> {
     health: Arc<Health>,
     pub(super) schema: Schema,
     pub(super) capacities: Arc<Capacities>,
+    /// The version in the membership. It counts until the catalog has one.
+    pub(super) members_version: u32,
     /// Read on demand.
     pub(super) catalog: OnceLock<Arc<Catalog>>,
     /// The first error that the application has received.
@@ -58,6 +60,8 @@ enum Source<'a> {
     Current(Arc<Database>),
     Leased(Arc<Lease>),
     Write(redb::Table<'a, Raw, Raw>),
+    /// Writes go to the overlay, and never to the table.
+    Run(redb::Table<'a, Raw, Raw>, Box<Overlay>),
 }
 
 impl<'a> View<'a> {
@@ -113,12 +117,23 @@ impl<'a> View<'a> {
         Ok(Rows::new(table, self.raw_scan(&start, Some(&after(start.clone())))?))
     }
 
+    /// Returns the [version](super::Store::VERSION) that has begun. All its indexes are ready.
+    pub fn version(&self) -> Result<u32, StoreError> {
+        Ok(Some(self.catalog()?.version).filter(|stored| *stored > 0).unwrap_or(self.members_version))
+    }
+
+    /// Returns whether this transaction applies commands from before the switch. Their rules never change.
+    pub(super) fn is_plain(&self) -> bool {
+        matches!(self.source, Source::Write(_))
+    }
+
     fn new(source: Source<'a>, database: &Database, schema: Schema) -> View<'a> {
         View {
             source,
             health: database.health.clone(),
             schema,
             capacities: database.capacities(),
+members_version: database.members_version(),
             catalog: OnceLock::new(),
             error: OnceLock::new(),
         }
@@ -154,6 +169,7 @@ impl<'a> View<'a> {
         let cursor = self.noted(match &self.source {
             Source::Read(rows) => self.health.guard(|| Ok(Cursor::Open(rows.range(bounds(start, end))?))),
             Source::Write(rows) => self.health.guard(|| Ok(Cursor::Open(rows.range(bounds(start, end))?))),
+            Source::Run(rows, overlay) => Ok(Cursor::Merged(Merged::new(rows, overlay, start, end))),
             Source::Current(database) => Ok(Cursor::paged(&**database, start, end)),
             Source::Leased(lease) => Ok(Cursor::paged(&**lease, start, end)),
         })?;
@@ -164,6 +180,10 @@ impl<'a> View<'a> {
         self.noted(match &self.source {
             Source::Read(rows) => self.health.guard(|| verified_value(rows, key)),
             Source::Write(rows) => self.health.guard(|| verified_value(rows, key)),
+            Source::Run(rows, overlay) => match overlay.get(key) {
+                Some(changed) => Ok(changed.map(<[u8]>::to_vec)),
+                None => self.health.guard(|| verified_value(rows, key)),
+            },
             Source::Current(database) => database.get(key),
             Source::Leased(lease) => lease.get(key),
         })
@@ -206,7 +226,6 @@ impl<'a> View<'a> {
 /// # store::tables! { const STOCK: Table<String, u64> = Table::new("stock"); }
 /// # struct SoldOut;
 /// fn sell(tables: &mut Transaction, item: &str) -> StoreResult<Result<(), SoldOut>> {
-///     // An error in the output rolls nothing back, so the check comes before the write.
 ///     let Some(left) = tables.get(STOCK, item)?.and_then(|count| count.checked_sub(1)) else {
 ///         return Ok(Err(SoldOut));
 ///     };
@@ -221,52 +240,58 @@ pub struct Transaction<'a> {
     pub(super) compares_rows: bool,
     /// The version whose new indexes and drops have all begun, or 0.
     pub(super) started_version: u32,
+    /// In a run, the size that the rows of the entry may have, and that of the whole entry.
+    limit: (usize, usize),
 }
 
 impl<'a> Transaction<'a> {
-    /// Sets the value of a key. Fails unless the encoded value decodes to an equal one. Wrap a cache in
-    /// [`Transient`](raft_actor::Transient).
+    /// Adds a row. Otherwise, it works like [`Transaction::insert`].
     ///
-    /// It always fails for a table with a [unique](super::Index::unique) index.
+    /// # Errors
+    ///
+    /// Also [refuses](StoreError::is_duplicate) a key that exists.
+    pub fn create<K: Key + Borrow<Q>, V: PartialEq + Serialize + DeserializeOwned, Q: Key + ?Sized>(
+        &mut self,
+        table: Table<K, V>,
+        key: &Q,
+        value: &V,
+    ) -> Result<(), StoreError> {
+        if self.get_raw(&self.key_in(table.name, key)?)?.is_some() {
+            let message = format!("the table `{}` already has a row with this key", table.name);
+            return Err(StoreError::of(Cause::Duplicate { index: None }, message));
+        }
+        self.insert(table, key, value)
+    }
+
+    /// Adds a row, or replaces the one with this key.
+    ///
+    /// # Errors
+    ///
+    /// [Refuses](StoreError::is_duplicate) the row if another one has the same key in a
+    /// [unique](super::Index::unique) index. While an index fills itself, this sees only the rows that it has.
+    ///
+    /// Fails unless the encoded value decodes to an equal one. Wrap a cache in
+    /// [`Transient`](raft_actor::Transient).
     pub fn insert<K: Key + Borrow<Q>, V: PartialEq + Serialize + DeserializeOwned, Q: Key + ?Sized>(
         &mut self,
         table: Table<K, V>,
         key: &Q,
         value: &V,
     ) -> Result<(), StoreError> {
-        let is_unique = |it: &IndexInfo| it.table == table.name && it.is_unique && it.until.is_none();
-        if !self.schema.indexes().any(|index| is_unique(index.info()))
-            && self.try_insert(table, key, value)?.is_ok()
-        {
-            return Ok(());
-        }
-        let message = format!("the table `{}` has a unique index; call `try_insert`", table.name);
-        self.noted(Err(StoreError::new(message)))
-    }
-
-    /// Does the same as [`Transaction::insert`], unless another row has the same key in a unique index. A row
-    /// that keeps its key always passes. While an index fills itself, this sees only the rows that it has.
-    pub fn try_insert<K: Key + Borrow<Q>, V: PartialEq + Serialize + DeserializeOwned, Q: Key + ?Sized>(
-        &mut self,
-        table: Table<K, V>,
-        key: &Q,
-        value: &V,
-    ) -> Result<Result<(), Duplicate>, StoreError> {
         let failed =
             |cause| StoreError::new(format!("cannot encode a value for the table `{}`: {cause}", table.name));
         let encoded = self.noted(Encoding::encode_row_value(value).map_err(failed))?;
         let refused = |cause: &dyn fmt::Display| {
             StoreError::new(format!("cannot read back a new value of the table `{}`: {cause}", table.name))
         };
-        // An unreadable row would break every snapshot, and possibly every start. So every node decodes it:
-        // the leader may have crashed before it applied the entry.
+        // An unreadable row would break every snapshot, and possibly every start. 
         let read = Encoding::decode_row_value::<V>(&encoded);
         let read =
             self.noted(read.map_err(|it| refused(&format_args!("{it}; correct its serde attributes"))))?;
         if self.compares_rows {
             self.noted(check_unchanged(value, &read).map_err(|cause| refused(&cause)))?;
         }
-        Ok(self.set_row(table.name, &self.key_in(table.name, key)?, Some(encoded))?.map(drop))
+        self.set_row(table.name, &self.key_in(table.name, key)?, Some(encoded)).map(drop)
     }
 
     /// Removes a key, and returns whether it was there.
@@ -275,7 +300,7 @@ impl<'a> Transaction<'a> {
         table: Table<K, V>,
         key: &Q,
     ) -> Result<bool, StoreError> {
-        Ok(self.set_row(table.name, &self.key_in(table.name, key)?, None)? == Ok(true))
+        self.set_row(table.name, &self.key_in(table.name, key)?, None)
     }
 
     pub(super) fn new(
@@ -284,12 +309,48 @@ impl<'a> Transaction<'a> {
         schema: Schema,
     ) -> Result<Transaction<'a>, StoreError> {
         let rows = database.health.guard(|| Ok(write.open_table(ROWS)?))?;
-        Ok(Transaction {
-            view: View::new(Source::Write(rows), database, schema),
-            change: Change::default(),
-            compares_rows: true,
-            started_version: 0,
-        })
+        Ok(Transaction::on(View::new(Source::Write(rows), database, schema)))
+    }
+
+    pub(super) fn in_run(
+        write: &'a WriteTransaction,
+        database: &Database,
+        schema: Schema,
+        overlay: Overlay,
+    ) -> Result<Transaction<'a>, StoreError> {
+        let rows = database.health.guard(|| Ok(write.open_table(ROWS)?))?;
+        Ok(Transaction::on(View::new(Source::Run(rows, Box::new(overlay)), database, schema)))
+    }
+
+    fn on(view: View<'a>) -> Transaction<'a> {
+        Transaction { view, change: Change::default(), compares_rows: true, started_version: 0, limit: (0, 0) }
+    }
+
+    pub(super) fn overlay(&mut self) -> &mut Overlay {
+        let Source::Run(_, overlay) = &mut self.view.source else { unreachable!("only a run has an overlay") };
+        overlay
+    }
+
+    /// Begins an entry of a run, whose rows may have `room` bytes.
+    pub(super) fn begin_entry(&mut self, index: LogIndex, room: usize, entry_bytes_max: usize) {
+        self.overlay().begin(index);
+        (self.limit, self.started_version) = ((room, entry_bytes_max), 0);
+    }
+
+    /// Forgets the error of one command. Fails if the database has failed.
+    pub(super) fn clear_error(&mut self) -> Result<(), StoreError> {
+        self.view.error.take();
+        self.view.health.check()
+    }
+
+    /// Writes to the table itself, which no run may do.
+    pub(super) fn with_stored_rows<T>(
+        &mut self,
+        write: impl FnOnce(&mut redb::Table<'a, Raw, Raw>, &mut Change) -> Result<T, redb::Error>,
+    ) -> Result<T, StoreError> {
+        let Source::Write(rows) = &mut self.view.source else { unreachable!("`new` opens the rows for writing") };
+        let written = self.view.health.guard(|| write(rows, &mut self.change));
+        self.noted(written)
     }
 
     /// Called before each entry. Returns whether the capacities have changed.
@@ -298,7 +359,8 @@ impl<'a> Transaction<'a> {
         changed.map(|changed| self.view.capacities = Arc::new(changed)).is_some()
     }
 
-    /// Writes or removes a row without its entries in indexes, and returns whether it was there.
+    /// Writes or removes a row without its entries in indexes, and returns whether it was there. A run
+    /// looks that up only for a removal.
     pub(super) fn set(&mut self, key: &[u8], value: Option<Vec<u8>>) -> Result<bool, StoreError> {
         self.store(key, value, true)
     }
@@ -309,52 +371,62 @@ impl<'a> Transaction<'a> {
     }
 
     /// Adds rows for as long as their keys ascend within one gap between stored keys, and returns their
-    /// number. This is several times as fast as [`Transaction::set_derived`].
+    /// number. This is several times as fast as [`Transaction::set_derived`]. In a run, it adds none.
     pub(super) fn append<'r>(
         &mut self,
         new: impl IntoIterator<Item = (&'r [u8], &'r [u8])>,
     ) -> Result<usize, StoreError> {
-        let Source::Write(rows) = &mut self.view.source else {
-            unreachable!("`new` opens the rows for writing")
-        };
         let (mut new, mut count) = (new.into_iter().peekable(), 0);
-        let Some(&(first, _)) = new.peek() else { return Ok(0) };
-        let appended = self.view.health.guard(|| {
+        let Some(&(first, _)) = new.peek().filter(|_| self.is_plain()) else { return Ok(0) };
+        self.with_stored_rows(|rows, change| {
             let mut gap = rows.lower_bound_mut(Bound::Included(first))?;
             for (key, value) in new {
                 match gap.insert_before(key, &*with_checksum(key, value.to_vec())) {
                     Err(redb::CursorError::UnorderedKey) => break,
                     inserted => inserted?,
                 }
-                self.change.add(Size::default(), Size::of_row(key, value.len()));
+                change.add(Size::default(), Size::of_row(key, value.len()));
                 count += 1;
             }
-            Ok(gap.close()?)
-        });
-        self.noted(appended).map(|()| count)
+            Ok(gap.close().map(|()| count)?)
+        })
     }
 
     fn store(&mut self, key: &[u8], value: Option<Vec<u8>>, is_result: bool) -> Result<bool, StoreError> {
-        let Source::Write(rows) = &mut self.view.source else {
-            unreachable!("`new` opens the rows for writing")
-        };
+        if !self.is_plain() {
+            return self.store_in_overlay(key, value);
+        }
         let stored = value.map(|value| with_checksum(key, value));
-        let previous = self.view.health.guard(|| {
+        self.with_stored_rows(|rows, change| {
             let previous = match &stored {
                 Some(stored) => rows.insert(key, &**stored)?,
                 None => rows.remove(key)?,
             };
+            let previous: Option<&[u8]> = previous.as_ref().map(|it| it.value());
             if is_result {
-                add_changed_row(key, previous.as_ref().map(|it| it.value()), stored.as_deref());
+                add_changed_row(key, previous, stored.as_deref());
             }
-            Ok(previous.map(|it| it.value().len()))
-        });
-        let previous = self.noted(previous)?;
-        let size = |stored: Option<usize>| {
-            stored.map(|it| Size::of_row(key, it.saturating_sub(4))).unwrap_or_default()
-        };
-        self.change.add(size(previous), size(stored.map(|it| it.len())));
-        Ok(previous.is_some())
+            let size = |stored: Option<&[u8]>| Size::of_stored(key, stored.map(<[u8]>::len));
+            change.add(size(previous), size(stored.as_deref()));
+            Ok(previous.is_some())
+        })
+    }
+
+    fn store_in_overlay(&mut self, key: &[u8], value: Option<Vec<u8>>) -> Result<bool, StoreError> {
+        // A command that ignores its errors must not fill the memory.
+        self.confirm(Ok(()))?;
+        let (is_removal, (room, entry_bytes_max)) = (value.is_none(), self.limit);
+        if is_removal && self.get_raw(key)?.is_none() {
+            return Ok(false);
+        }
+        if self.overlay().set(key, value) <= room {
+            return Ok(is_removal);
+        }
+        let message = format!(
+            "its changes exceed the {entry_bytes_max} bytes of an entry, which is four times \
+             `command_bytes_max`; split the work, or raise that setting"
+        );
+        self.noted(Err(StoreError::of(Cause::TooLarge, message)))
     }
 }
 

@@ -1,17 +1,18 @@
 //! The state machine without its type. This is the only part of the actors that an application compiles.
 
-use std::{any::Any, io};
+use std::{any::Any, collections::VecDeque, io};
 
+use bytes::Bytes;
 use serde::Serialize;
 
-use super::turn::Turn;
+use super::turn::{Mode, Turn};
 use crate::{
     actors::messages::AnyOutput,
     entry::SnapshotView,
     error::{WriteError, wording::skipped},
     state_machine::{
         Backend, Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, Encoding, MachineType,
-        RecordChange, Records, SharedMonitor, StateMachineError, discard,
+        RecordChange, Records, SharedMonitor, StateMachineError, discard, execution::Run,
     },
     types::{ClusterTime, LogId},
 };
@@ -22,6 +23,9 @@ pub(crate) trait AnyMachine: Send {
     fn state(&mut self) -> &mut dyn Any;
     /// Keeps the outputs that clients wait for.
     fn apply_batch(&mut self, turn: &mut Turn<'_>) -> Result<(), StateMachineError>;
+    /// Keeps the answers until their entries are applied.
+    fn execute_batch(&mut self, run: &mut Run<'_>) -> Result<(), StateMachineError>;
+
     /// Searches the kept outputs from `position` on, and advances it. Returns `None` if no entry has this
     /// index, and `Some(None)` if that entry is not this command.
     fn find_output(&mut self, id: LogId, position: &mut usize) -> Option<Option<&mut dyn AnyOutput>>;
@@ -47,6 +51,11 @@ impl dyn AnyMachine + '_ {
         self.backend()?.monitor()
     }
 
+    /// Returns whether this is a store that can log rows.
+    pub(crate) fn executes(&mut self) -> bool {
+        self.machine_type().takes_runs && self.backend().and_then(Backend::executor).is_some()
+    }
+
     pub(super) fn rewrite_database(&mut self) -> Result<(), StateMachineError> {
         self.backend().map_or(Ok(()), Backend::rewrite)
     }
@@ -63,14 +72,18 @@ impl dyn AnyMachine + '_ {
 }
 
 pub(crate) fn erase<S: BatchStateMachine>(state: S) -> Box<dyn AnyMachine> {
-    Box::new(Typed { state, outputs: Vec::new() })
+    Box::new(Typed { state, outputs: Vec::new(), ran: VecDeque::new() })
 }
 
 struct Typed<S: BatchStateMachine> {
     state: S,
     /// The clients get these after the whole batch is applied.
     outputs: Vec<(LogId, Option<S::Output>)>,
+    ran: Answers<S::Output>,
 }
+
+/// What the runs of this leader have answered, for the entries that are not applied yet.
+type Answers<O> = VecDeque<(LogId, Result<O, WriteError>)>;
 
 impl<S: BatchStateMachine> AnyMachine for Typed<S> {
     fn machine_type(&self) -> &'static MachineType {
@@ -85,8 +98,20 @@ impl<S: BatchStateMachine> AnyMachine for Typed<S> {
         self.state.apply_batch(&mut Batch::new(&mut Decoder {
             turn,
             outputs: &mut self.outputs,
+            ran: &mut self.ran,
             encoded: &[],
+            executed: None,
         }))
+    }
+
+    fn execute_batch(&mut self, run: &mut Run<'_>) -> Result<(), StateMachineError> {
+        if !S::INFO.takes_runs {
+            return Err("this state machine executes no runs".into());
+        }
+        if run.order.is_fresh {
+            self.ran.drain(..).for_each(discard);
+        }
+        self.state.execute_batch(run, &mut |id, answer| self.ran.push_back((id, answer)))
     }
 
     fn find_output(&mut self, id: LogId, position: &mut usize) -> Option<Option<&mut dyn AnyOutput>> {
@@ -151,7 +176,9 @@ impl<S: BatchStateMachine> AnyMachine for Typed<S> {
 struct Decoder<'a, 'b, O> {
     turn: &'a mut Turn<'b>,
     outputs: &'a mut Vec<(LogId, Option<O>)>,
+    ran: &'a mut Answers<O>,
     encoded: &'b [u8],
+    executed: Option<&'b Bytes>,
 }
 
 impl<O> Decoder<'_, '_, O> {
@@ -187,6 +214,12 @@ impl<S: BatchStateMachine> BatchSource<S> for Decoder<'_, '_, S::Output> {
     #[inline(always)]
     fn next_entry(&mut self) -> Result<Option<BatchEntry<S>>, StateMachineError> {
         let Some((mut at, command)) = self.turn.next_entry()? else { return Ok(None) };
+        if S::INFO.takes_runs && self.turn.mode == Mode::Executed {
+            self.executed = command;
+            if command.is_some() {
+                return Ok(Some((at, None)));
+            }
+        }
         let Some(command) = command else {
             self.keep_output(at.id, None);
             return Ok(Some((at, None)));
@@ -220,6 +253,33 @@ impl<S: BatchStateMachine> BatchSource<S> for Decoder<'_, '_, S::Output> {
 
     fn encoded_command(&self) -> &[u8] {
         self.encoded
+    }
+
+    fn is_executed(&self) -> bool {
+        self.turn.mode == Mode::Executed
+    }
+
+    fn executed_entry(&self) -> Option<Bytes> {
+        self.executed.cloned()
+    }
+
+    fn answer(&mut self, answer: Option<Result<S::Output, WriteError>>) {
+        let id: LogId = self.turn.last.0;
+        // Another leader may have replaced the entries of a run.
+        while let Some(stale) = self.ran.pop_front_if(|(own, _)| own.index <= id.index && *own != id) {
+            discard(stale);
+        }
+        let of_run = self.ran.pop_front_if(|(own, _)| *own == id).map(|(_, answer)| answer);
+        if let Some(Ok(output)) = answer {
+            return self.keep_if_allowed(id, output, S::ENCODING);
+        }
+        // The run has charged its own output.
+        self.turn.take_allowance(id.index);
+        match answer.or(of_run) {
+            Some(Ok(output)) => self.keep_output(id, Some(output)),
+            Some(Err(error)) => self.keep_error(id, error),
+            None => self.keep_error(id, WriteError::Unknown),
+        }
     }
 
     fn records(&mut self) -> Vec<RecordChange> {

@@ -9,11 +9,17 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    AnyMachine, read_back::with_read_back, results::Results, skips::Skips, turn::Turn, watchdog::ProgressFlag,
+    AnyMachine,
+    read_back::with_read_back,
+    results::Results,
+    skips::Skips,
+    turn::{Mode, Turn},
+    watchdog::ProgressFlag,
 };
 use crate::{
     entry::{Entry, Payload, SnapshotMeta, SnapshotView},
     error::{panic_message, wording::PANICKED},
+    executed::{Executed, Work, is_switched},
     membership::{Membership, decision::Verdict},
     receipt::{Recorder, results_in},
     state_machine::{
@@ -29,6 +35,7 @@ pub struct Replayer {
     skips: Skips,
     results: Results,
     receipts: Receipts,
+    executes: bool,
 }
 
 /// What the log says about the first application of its entries.
@@ -54,6 +61,8 @@ pub struct Replayed<'a> {
     pub command: &'a [u8],
     /// The output of the whole state machine, in MessagePack. `None` if the cluster has skipped the command.
     pub output: Option<Result<Bytes, StateMachineError>>,
+    /// Set after the switch, and then replaces `output`. A tick has no command.
+    pub executed: Option<Executed<'a>>,
 }
 
 /// Why a [`Replayer`] can't continue.
@@ -73,7 +82,14 @@ impl Replayer {
         let contained = position_in(&machine.load_records()?.unwrap_or_default())?;
         let skips = Skips::new(machine.machine_type(), &contained.membership);
         let results = Results::new(machine.machine_type().recorder());
-        Ok(Replayer { machine, contained, skips, results, receipts: Receipts::default() })
+        Ok(Replayer {
+            executes: machine.executes(),
+            machine,
+            contained,
+            skips,
+            results,
+            receipts: Receipts::default(),
+        })
     }
 
     /// Describes the state, like a snapshot.
@@ -131,9 +147,19 @@ impl Replayer {
     pub fn awaits_receipt(&self, next: &[Entry]) -> Option<LogIndex> {
         let own: Recorder = self.machine.machine_type().recorder()?;
         let Receipts { recorders, searched, covered, .. } = &self.receipts;
+        let next: &[Entry] = self.split_at_switch(next).0;
         let last: LogId = next.iter().rfind(|it| !self.results.is_receipt(it) && own.has_result(it))?.id;
         (recorders.contains_key(&last.term) && *covered < last.index && searched.term == last.term)
             .then_some(searched.index)
+    }
+
+    /// Returns the next entries that this build must run, and those of which it only writes the rows.
+    fn split_at_switch<'a>(&self, next: &'a [Entry]) -> (&'a [Entry], &'a [Entry]) {
+        next.split_at(match Mode::of(self.executes, &self.contained.membership, None) {
+            Mode::Plain => next.len(),
+            Mode::UntilSwitch => next.iter().position(is_switched).unwrap_or(next.len()),
+            Mode::Executed => 0,
+        })
     }
 
     /// Returns the ids of the builds that have applied the commands first, as far as the log names them.
@@ -150,6 +176,34 @@ impl Replayer {
     /// Applies the next entries with at least this version in force. Also reports the commands before a
     /// failure.
     pub fn apply<'a>(
+        &mut self,
+        entries: &'a [Entry],
+        version: u32,
+        report: &mut dyn FnMut(Replayed<'a>),
+    ) -> Result<(), ReplayFailure<'a>> {
+        let (plain, executed) = self.split_at_switch(entries);
+        self.apply_plain(plain, version, report)?;
+        if executed.is_empty() {
+            return Ok(());
+        }
+        self.apply_batch(executed, 0)?;
+        self.machine.clear_outputs();
+        let part = self.machine.machine_type().application_part;
+        for (id, entry) in executed.iter().filter_map(|it| Some((it.id, Executed::of(it)?))) {
+            let command: Option<&[u8]> = part(entry.request).filter(|it| !it.is_empty());
+            if command.is_some() || entry.work == Work::Fire {
+                report(Replayed {
+                    id,
+                    command: command.unwrap_or_default(),
+                    output: None,
+                    executed: Some(entry),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    fn apply_plain<'a>(
         &mut self,
         entries: &'a [Entry],
         version: u32,
@@ -173,6 +227,7 @@ impl Replayer {
                     id: *id,
                     command,
                     output: output.map(|it| it.encode(Encoding::MessagePack)),
+                    executed: None,
                 });
             }
         }
@@ -187,6 +242,7 @@ impl Replayer {
         let (mut membership, later) = ((contained.membership_log_id, Box::new(members)), VecDeque::new());
         self.results.begin_turn(contained.last.index);
         let mut turn = Turn {
+            mode: Mode::of(self.executes, &contained.membership, entries.first()),
             entries,
             is_awaited: true,
             later: later.iter(),

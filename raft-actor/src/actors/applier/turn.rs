@@ -12,11 +12,12 @@ use super::{
 use crate::{
     entry::{Entries, Entry, Payload, SnapshotMeta},
     error::{WriteError, one_line},
+    executed::is_switched,
     membership::{Membership, decision::ApplyFailure},
     old_data::state_machine::Layout,
     state_machine::{
-        Allowance, MachineType, Position, RecordChange, StateMachineError, fingerprint, position_record,
-        result,
+        Allowance, Encoding, MachineType, Position, RecordChange, StateMachineError, fingerprint,
+        position_record, result,
     },
     types::{ClusterTime, LogId, LogIndex},
 };
@@ -39,9 +40,30 @@ pub(super) struct Committed {
 /// The commands that a client waits for, but that have no output, with the errors. They are sorted.
 pub(super) type Errors = Vec<(LogId, WriteError)>;
 
+/// What the commands of a turn are. No turn has entries from both sides of a [switch](crate::executed).
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    Plain,
+    UntilSwitch,
+    /// No skip, receipt or halt applies to these entries.
+    Executed,
+}
+
+impl Mode {
+    /// `members` is the membership of the state.
+    pub(super) fn of(executes: bool, members: &Membership, next: Option<&Entry>) -> Mode {
+        match executes {
+            false => Mode::Plain,
+            true if members.logs_rows() || next.is_some_and(is_switched) => Mode::Executed,
+            true => Mode::UntilSwitch,
+        }
+    }
+}
+
 /// The entries that the state machine applies in one call. If this takes too long, the call ends before the
 /// last entry, so that clients get their outputs, and the other actors can run.
 pub(crate) struct Turn<'a> {
+    pub(super) mode: Mode,
     /// The entries of the current batch that the state machine has not received yet.
     pub(super) entries: &'a [Entry],
     /// Whether clients wait for any entries of the current batch.
@@ -91,11 +113,17 @@ impl<'a> Turn<'a> {
                 None => return Ok(None),
             }
         };
-        self.results.begin_entry(entry);
+        let is_plain: bool = self.mode != Mode::Executed;
+        if is_plain {
+            self.results.begin_entry(entry);
+        }
         let version = self.membership.1.version();
         let mut at = Position::new(entry.id).with_time(entry.time).with_version(version);
         at.layout = Layout::of(entry, &self.membership.1);
         match &entry.payload {
+            Payload::Command(command) if !is_plain => {
+                return Ok(Some((Position { encoding: Encoding::MessagePack, ..at }, Some(command))));
+            }
             Payload::Command(command) => {
                 at.is_skipped =
                     self.skips.may_cover(entry) && self.skips.covers(entry, command, &mut self.membership.1);
@@ -122,7 +150,8 @@ impl<'a> Turn<'a> {
             || (1..CLOCK_EVERY).contains(&self.count)
             || self.entries.is_empty();
         let is_over = is_due && (self.is_over)();
-        let Some((entry, rest)) = self.entries.split_first().filter(|_| !is_over) else {
+        let is_next = |entry: &Entry| !is_over && !(self.mode == Mode::UntilSwitch && is_switched(entry));
+        let Some((entry, rest)) = self.entries.split_first().filter(|it| is_next(it.0)) else {
             self.is_complete = true;
             return None;
         };
@@ -199,6 +228,9 @@ impl<'a> Turn<'a> {
     pub(super) fn explain(&self, event: &str, cause: &str, is_outside: bool) -> StateMachineError {
         let (index, cause) = (self.last.0.index, one_line(cause));
         let sentence: String = match self.in_progress.filter(|_| !is_outside) {
+            _ if self.mode == Mode::Executed => {
+                format!("cannot write the rows through index {index}: {cause}")
+            }
             Some(_) => format!(
                 "the applier {event} at the command with index {index} ({cause}); if the command is the \
                  cause, every node stops there: start a build that fixes `apply`, or stop all nodes and run \

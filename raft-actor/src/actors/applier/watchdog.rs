@@ -194,6 +194,7 @@ impl Watchdog {
             // The sender repeats this message.
             ToApplier::CheckDatabase { rewrites } => *rewrites,
             ToApplier::Housekeeping(..)
+            | ToApplier::Execute(_)
             | ToApplier::ExpectResults(_)
             | ToApplier::Inspect(_)
             | ToApplier::LastSnapshot(_)

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// How long the status names a failure that the node has overcome.
-const ALARM_DURATION: Duration = Duration::from_secs(600);
+pub(super) const ALARM_DURATION: Duration = Duration::from_secs(600);
 
 /// The last failure of this node's state machine.
 pub(super) struct LastFailure {

@@ -1,10 +1,12 @@
 //! The clients that wait for the consensus actor, on this node or behind another one.
 //!
 //! A new write passes the [`screening`], and then waits in the [`write_queue`] and in [`writes`] if this node
-//! leads, or in [`forwarding`] if it does not. A new read waits in [`reads`].
+//! leads, or in [`forwarding`] if it does not. The leader of a store first executes it in one of its [`runs`].
+//! A new read waits in [`reads`].
 
 mod forwarding;
 mod reads;
+mod runs;
 mod screening;
 mod write_queue;
 mod writes;
@@ -17,6 +19,7 @@ use tokio::sync::oneshot;
 use self::{
     forwarding::{ChangeClient, Forwarding, accept_writes},
     reads::Reads,
+    runs::Runs,
     screening::Screening,
     write_queue::WriteQueue,
     writes::{NewWrite, Writes},
@@ -47,6 +50,7 @@ pub(super) struct Clients {
     forwards: bool,
     pub(super) screening: Screening,
     pub(super) queue: WriteQueue,
+    pub(super) runs: Runs,
     pub(super) writes: Writes,
     /// Limits the writes in progress, including those that other nodes have forwarded here.
     write_permits: Permits,
@@ -74,6 +78,7 @@ impl Clients {
             forwards: config.forward_writes,
             screening: Screening::new(machine_type, config.election_timeout_min, run),
             queue: WriteQueue::new(config.request_timeout),
+            runs: Runs::default(),
             writes: Writes::default(),
             write_permits,
             forwarding: Forwarding::new(run),
@@ -88,7 +93,11 @@ impl Clients {
 
     /// Returns whether no write, read or membership change is in progress.
     pub(super) fn is_empty(&self) -> bool {
-        self.queue.is_empty() && self.writes.is_empty() && self.forwarding.is_empty() && self.reads.is_empty()
+        self.queue.is_empty()
+            && self.runs.len() == 0
+            && self.writes.is_empty()
+            && self.forwarding.is_empty()
+            && self.reads.is_empty()
     }
 
     #[inline]
@@ -238,6 +247,10 @@ impl Clients {
         now: Time,
     ) {
         let accepts_writes = is_running && raft.role() == Role::Leader;
+        let takes_runs = || raft.runs_requests() && raft.accepts_commands().is_ok();
+        if self.runs.has_waiting() && !takes_runs() {
+            self.new_writes.splice(..0, self.runs.take_waiting());
+        }
         match (self.screening.is_needed(&self.new_writes), accepts_writes) {
             (false, _) => {}
             (_, true) => self.screening.screen(&mut self.new_writes, raft, peers, now),
@@ -247,10 +260,13 @@ impl Clients {
             self.release_queue(accepts_writes, raft);
         }
         if accepts_writes {
-            self.queue.admit(&mut self.new_writes, raft.applied_index(), now);
+            self.queue.admit(&mut self.new_writes, raft.applied_index(), self.runs.len(), now);
         }
         if self.new_writes.is_empty() {
             return;
+        }
+        if accepts_writes && takes_runs() {
+            return self.runs.add(&mut self.new_writes);
         }
         if accepts_writes {
             let commands = self.writes.propose(&mut self.new_writes);
@@ -283,6 +299,15 @@ impl Clients {
         self.writes.accepted(first);
     }
 
+    /// Called when the core has appended a run. Returns the entry of its first write.
+    pub(super) fn run_accepted(&mut self) -> Option<LogIndex> {
+        let writes: Vec<(LogId, NewWrite)> = self.runs.accepted();
+        self.queue.appended(writes.iter().filter(|(_, write)| write.is_refusable).map(|(id, _)| id.index));
+        let first: Option<LogIndex> = writes.first().map(|(id, _)| id.index);
+        self.writes.appended(writes);
+        first
+    }
+
     #[inline]
     pub(super) fn route_reads(&mut self, inputs: &mut Vec<Input>, now: Time) {
         if !self.new_reads.is_empty() {
@@ -292,6 +317,7 @@ impl Clients {
 
     /// Answers the clients that have waited too long. `log_full` is the warning about a full disk.
     pub(super) fn expire(&mut self, log_full: Option<&String>, raft: &Raft, now: Time) {
+        self.runs.expire(now);
         self.writes.expire(now);
         self.forwarding.expire(now, raft.leader());
         if let Some(reason) = log_full.filter(|_| raft.stays_full(now)) {

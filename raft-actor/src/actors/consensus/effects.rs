@@ -33,6 +33,7 @@ impl Consensus {
                 self.reports.metering.write_appended(first.index, now);
                 self.clients.writes_accepted(first);
             }
+            Effect::RunEnded { is_accepted } => self.run_ended(is_accepted, now),
             // Each step has at most one proposal.
             Effect::ProposalRefused { leader, commands } => {
                 for write in self.clients.writes.rejected(commands) {
@@ -126,6 +127,7 @@ impl Consensus {
         // All writes in the log are from an earlier role of this node.
         self.clients.writes.leadership_lost();
         self.clients.queue.leadership_lost();
+        self.clients.runs.leadership_lost();
         if leader.is_some() {
             self.clients.forwarding.new_leader(term, self.config.election_timeout_min, now);
         }
@@ -139,6 +141,9 @@ impl Consensus {
         let (voters, outgoing, learners) =
             (membership.voters(), membership.outgoing(), membership.learners());
         tracing::info!(%node, %log_id, ?voters, ?outgoing, ?learners, "new members");
+        if membership.logs_rows() && !std::mem::replace(&mut self.reports.logs_rows, true) {
+            tracing::info!(%node, "the store logs rows");
+        }
         self.peers.follow_members(&self.raft);
         self.peers.rejections.clear();
         if let Some(error) = membership.role_mismatch(node, self.machine_type.is_witness) {

@@ -21,6 +21,8 @@ pub(super) struct Reports {
     pub(super) events: EventPublisher,
     pub(super) storage: StorageWarnings,
     pub(super) metering: Metering,
+    /// Whether the log messages have named the switch.
+    pub(super) logs_rows: bool,
     /// The problems that are already in the log messages.
     disk_is_stalled: bool,
     apply_is_stalled: bool,
@@ -35,6 +37,7 @@ impl Reports {
             events: EventPublisher::new(node),
             storage: StorageWarnings::default(),
             metering: Metering::default(),
+            logs_rows: false,
             disk_is_stalled: false,
             apply_is_stalled: false,
             needs_snapshots: false,

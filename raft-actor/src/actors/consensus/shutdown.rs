@@ -97,12 +97,13 @@ impl Shutdown {
         // Wait for the applier as well: it answers clients, and needs the replicators to answer those of
         // other nodes.
         let is_finished = !clients.writes.any_waiting()
+            && clients.runs.len() == 0
             && clients.forwarding.is_empty()
             && raft.applied_index() >= raft.commit_index()
             && !raft.owes_receipt();
         // Committed writes need no quorum, and only this node can send their responses.
         let is_applying = raft.role() == Role::Leader
-            && raft.applied_index() < raft.commit_index()
+            && (raft.applied_index() < raft.commit_index() || clients.runs.is_executing())
             && raft.apply_stalled_for(now).is_none();
         let is_catching_up = raft.has_unapplied_results() && raft.apply_stalled_for(now).is_none();
         let limit = match is_applying || is_catching_up || awaits_successor {

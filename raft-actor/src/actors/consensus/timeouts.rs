@@ -50,6 +50,7 @@ impl Consensus {
             || self.turns.is_active();
         let check = anyone_waits.then_some(self.next_check);
         let event = self.reports.events.committed_event_due(&self.raft);
-        [check, event, self.restart.record_at, self.next_tick(now)].into_iter().flatten().min()
+        let run = self.clients.runs.due(&self.raft, now);
+        [check, event, run, self.restart.record_at, self.next_tick(now)].into_iter().flatten().min()
     }
 }

@@ -10,6 +10,7 @@ use crate::{
     actors::messages::{Impairment, ImpairmentWatch},
     core::{Input, Raft},
     entry::{Entries, Entry, Payload, SnapshotMeta},
+    executed::{Executed, is_executed},
     membership::Membership,
     message::AppendEntries,
     receipt::is_receipt,
@@ -65,6 +66,10 @@ impl UnusableData {
                 && (machine_type.decodes_first_layout)(command)
         };
         let mut error_of = |entry: &Entry| match &entry.payload {
+            // Every build can write rows.
+            Payload::Command(command) if raft.executes() && is_executed(command) => {
+                Executed::decode(command).is_none().then(|| "its format is unknown".into())
+            }
             Payload::Command(command) if is_checked && !(machine_type.has_receipts && is_receipt(entry)) => {
                 (machine_type.check_command)(command).err().filter(|_| !is_first_layout(entry, command))
             }

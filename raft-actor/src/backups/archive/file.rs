@@ -16,6 +16,7 @@ use super::{
 use crate::{
     backup::{BackupReader, Header, write_file},
     entry::{Entry, Payload, SnapshotMeta},
+    executed::{Executed, Work},
     membership::Membership,
     node::archive::AppliedEntries,
     receipt::read_receipt,
@@ -147,9 +148,11 @@ pub(super) fn read_entries(name: FileName, source: &mut dyn Read) -> io::Result<
     }
 }
 
-/// A receipt changes no state.
+/// A receipt changes no state, and a tick comes from no client.
 pub(super) fn is_command(entry: &Entry) -> bool {
-    matches!(entry.payload, Payload::Command(_)) && read_receipt(entry).is_none()
+    matches!(entry.payload, Payload::Command(_))
+        && read_receipt(entry).is_none()
+        && Executed::of(entry).is_none_or(|it| it.work == Work::Request)
 }
 
 fn invalid(problem: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {

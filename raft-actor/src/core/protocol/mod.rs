@@ -84,6 +84,8 @@ mod restart;
 mod skip_decisions;
 #[path = "additions/slow_disks.rs"]
 mod slow_disks;
+#[path = "additions/switch.rs"]
+mod switch;
 #[path = "additions/terms_after_restore.rs"]
 mod terms_after_restore;
 #[path = "additions/trailing_entries.rs"]

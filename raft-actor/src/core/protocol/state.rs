@@ -92,6 +92,8 @@ pub(crate) struct Protocol {
     pub(super) leader_first: LeaderFirst,
     pub(super) reported: Reported,
     pub(super) receipts: Receipts,
+    /// Whether the state machine is a store that can [log rows](super::switch).
+    pub(super) executes: bool,
     pub(super) idle_time: IdleTime,
     /// Set until a restored or recovered cluster has skipped the log indexes of its predecessor.
     pub(super) skip: Option<super::terms_after_restore::Skip>,
@@ -457,6 +459,7 @@ impl Protocol {
             leader_first: LeaderFirst::default(),
             reported: Reported::default(),
             receipts: Receipts::default(),
+            executes: false,
             idle_time: IdleTime::default(),
             skip: None,
             started: None,

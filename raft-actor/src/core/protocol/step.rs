@@ -41,6 +41,7 @@ impl Protocol {
             Input::Tick => {}
             Input::Receive { from, identity, message } => self.receive(from, identity, message),
             Input::Propose { commands } => self.propose(commands),
+            Input::AppendRun { after, time, entries } => self.append_run(after, time, entries),
             Input::Read { id } => self.read(id),
             Input::LeaseRead { id } => self.read_by_lease(id),
             Input::ReadWithin { id, bound } => self.read_within(id, bound),
@@ -89,7 +90,6 @@ impl Protocol {
             Input::Results { results } => self.results_computed(results),
             Input::ReceiptWanted => self.receipt_wanted(),
             Input::ResultDiffers { mismatch } => self.failures.mismatch = Some(mismatch),
-            Input::ClusterUpgraded => self.receipts.is_cluster_upgraded = true,
             Input::ApplyBegun { index } => self.leader_first.begun = Some(index),
             Input::Forwarded { peer } => self.peer_forwarded(peer),
             Input::StepDown => self.become_follower(self.term(), None),
@@ -148,12 +148,12 @@ impl Protocol {
             self.decide_failure();
         }
         if self.leadership().is_some_and(|it| it.is_heartbeat_due) {
-            self.record_upgrade();
             self.share_time();
         }
         if self.skip.is_some() {
             self.skip_indexes();
         }
+        self.switch_if_due();
         self.write_due_time();
         self.update_peers();
     }

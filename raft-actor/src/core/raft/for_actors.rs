@@ -31,6 +31,7 @@ forward! {
     pub(crate) fn with_handover(self, handover: &[u8]) -> Raft;
     pub(crate) fn with_first_snapshot(self, part: ApplicationPart, needs_creation: fn(&[u8]) -> bool) -> Raft;
     pub(crate) fn with_receipts(self, own: Option<Recorder>, is_accepted: bool) -> Raft;
+    pub(crate) fn with_executor(self, executes: bool) -> Raft;
     pub(crate) fn with_archive(self, has_archive: bool) -> Raft;
 }
 
@@ -42,6 +43,13 @@ forward! {
     pub(crate) fn last_log_time(&self) -> ClusterTime;
     pub(crate) fn read_times(&self) -> (ClusterTime, ClusterTime);
     pub(crate) fn serving_for(&self, now: Time) -> Option<Duration>;
+
+    // Runs.
+    pub(crate) fn executes(&self) -> bool;
+    pub(crate) fn runs_requests(&self) -> bool;
+    pub(crate) fn accepts_run(&self) -> bool;
+    pub(crate) fn is_log_empty(&self) -> bool;
+    pub(crate) fn cluster_time_at(&self, now: Time) -> ClusterTime;
 
     // Starts and stops.
     pub(crate) fn last_applied(&self, includes_pending: bool) -> Option<LogId>;

@@ -59,8 +59,6 @@ pub(crate) struct Chunks {
     counted: (Head, u64),
     /// The chunks that a database must change. Can contain duplicates.
     changed: Vec<Head>,
-    /// The summaries that the open transaction has replaced.
-    pub(super) undo: Option<BTreeMap<Head, Option<Summary>>>,
 }
 
 pub(super) fn record_name(name: &Head) -> Vec<u8> {
@@ -191,10 +189,9 @@ impl Chunks {
     }
 
     fn put(&mut self, name: Head, chunk: Option<&[u8]>) {
-        let old: Option<Summary> = self.describe(name, chunk.map(Summary::of));
+        self.describe(name, chunk.map(Summary::of));
         if self.changed.last() != Some(&name) {
             self.changed.push(name);
-            self.undo.iter_mut().for_each(|undo| _ = undo.entry(name).or_insert(old));
         }
         match chunk {
             Some(chunk) => self.loaded.insert(name, chunk.into()),
@@ -210,8 +207,7 @@ impl Chunks {
         }
     }
 
-    /// Replaces a summary, and returns the earlier one.
-    fn describe(&mut self, name: Head, summary: Option<Summary>) -> Option<Summary> {
+    fn describe(&mut self, name: Head, summary: Option<Summary>) {
         let earlier: Option<Summary> = match summary {
             Some(summary) => self.summaries.insert(name, summary),
             None => self.summaries.remove(&name),
@@ -229,7 +225,6 @@ impl Chunks {
             (1.., 0) => _ = self.large.remove(&name),
             _ => {}
         }
-        earlier
     }
 
     pub(super) fn changed_records(&self) -> Vec<RecordChange> {
@@ -248,13 +243,5 @@ impl Chunks {
 
     pub(super) fn report_size(&self, store: &dyn ChunkStore) {
         store.note_size(self.summaries.len() as u64, self.bytes);
-    }
-
-    /// Returns to the chunks before the open transaction.
-    pub(super) fn roll_back(&mut self) {
-        for (name, summary) in self.undo.take().unwrap_or_default() {
-            self.describe(name, summary);
-        }
-        (self.loaded, self.changed, self.store) = Default::default();
     }
 }

@@ -1,18 +1,15 @@
-//! The table of a store, whose chunks stay on disk: how it loads, and how it follows the transactions.
+//! The table of a store, whose chunks stay on disk, and how it loads.
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
 use super::{
     chunks::{CHUNK_BYTES, record_name},
     index::{Index, index_entry},
-    receipts::{Head, expiry, pack, unpack},
+    receipts::{Head, pack, unpack},
     stored::{ReceiptReader, checked_chunk},
-    table::{KeyTable, Undo},
+    table::KeyTable,
 };
-use crate::{
-    state_machine::key_backend::{ChunkReader, ChunkStore},
-    types::ClusterTime,
-};
+use crate::state_machine::key_backend::{ChunkReader, ChunkStore};
 
 impl KeyTable {
     /// The next batch reads its chunks from `store`, and leaves all of them there.
@@ -20,25 +17,9 @@ impl KeyTable {
         self.chunks.store = Some(store);
     }
 
-    /// Called in each batch, before its first change.
-    pub(crate) fn enter_transaction(&mut self) {
-        let transaction: Option<u64> = self.chunks.store.as_ref().map(|store| store.transaction());
-        if std::mem::replace(&mut self.transaction, transaction) != transaction && self.chunks.is_on_disk {
-            let horizon: Option<ClusterTime> = self.chunks.first().map(expiry);
-            self.undo = Some(Undo { horizon, added_per_user: BTreeMap::new(), unindexed: Vec::new() });
-            self.chunks.undo = Some(BTreeMap::new());
-        }
-    }
-
-    /// Returns the table of the last commit, or `None` unless the store has aborted this table's transaction.
-    pub(crate) fn rolled_back(mut self, store: &dyn ChunkStore) -> Option<KeyTable> {
-        let undo: Undo = self.undo.take().filter(|_| self.transaction.take() == store.aborted())?;
-        undo.added_per_user.into_iter().for_each(|(user, added)| self.count_for(user, -added));
-        undo.unindexed.into_iter().for_each(|head| self.index.insert(head));
-        self.chunks.roll_back();
-        self.room_at.clear();
-        self.chunks.report_size(store);
-        Some(self)
+    /// Ends a run, which has only read the chunks.
+    pub(crate) fn release_store(&mut self) {
+        self.chunks.store = None;
     }
 }
 

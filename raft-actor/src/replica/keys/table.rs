@@ -39,9 +39,6 @@ pub(crate) struct KeyTable {
     /// When each full limit has room again, and until when that holds. Only responses depend on this.
     pub(super) room_at: BTreeMap<(Option<User>, u64), (ClusterTime, ClusterTime)>,
     pub(super) changed: Changed,
-    /// The store's transaction of the last batch.
-    pub(super) transaction: Option<u64>,
-    pub(super) undo: Option<Undo>,
 }
 
 /// What a database must change after the current batch, besides the chunks.
@@ -51,16 +48,6 @@ pub(super) struct Changed {
     pub(super) keys: Vec<KeyId>,
     /// The database's records in the other format.
     pub(super) obsolete: Vec<Vec<u8>>,
-}
-
-/// Undoes the open transaction in memory, so that a failed command does not make the node read all chunks.
-/// The index keeps the new entries, which do no harm.
-#[derive(Clone, Debug)]
-pub(super) struct Undo {
-    /// The first expiry before the transaction. The index must keep the entries from there on.
-    pub(super) horizon: Option<ClusterTime>,
-    pub(super) added_per_user: BTreeMap<User, i64>,
-    pub(super) unindexed: Vec<Head>,
 }
 
 /// Keys on disk can't be read between batches, so only their number counts.
@@ -93,9 +80,6 @@ impl KeyTable {
     /// Notes that a receipt has come, gone or changed.
     fn note(&mut self, receipt: Receipt<'_>, added: i64) {
         self.count_for(receipt.user(), added);
-        if let Some(undo) = &mut self.undo {
-            *undo.added_per_user.entry(receipt.user()).or_default() += added;
-        }
         if !self.chunks.is_on_disk {
             self.changed.keys.push(receipt.id());
         }
@@ -119,7 +103,6 @@ impl KeyTable {
         // Keys with the same expiry and the same first bytes share an entry.
         head[12..].fill(0);
         if self.chunks.seek(head).is_none_or(|it| index_entry(it.receipt().head()) != index_entry(head)) {
-            self.undo.iter_mut().for_each(|undo| undo.unindexed.push(head));
             self.index.remove(head);
         }
     }
@@ -180,8 +163,7 @@ impl KeyTable {
 
     fn sweep_index(&mut self, now: ClusterTime, keys: usize) {
         let first: ClusterTime = self.chunks.first().map_or(now, expiry);
-        let committed: Option<ClusterTime> = self.undo.as_ref().and_then(|undo| undo.horizon);
-        self.index.sweep(keys, committed.map_or(first, |it| it.min(first)));
+        self.index.sweep(keys, first);
     }
 
     /// Returns the number of all keys, and of those of the user.
@@ -200,6 +182,11 @@ impl KeyTable {
             let is_retry: bool = logged.repeats(found.receipt().fingerprint());
             return is_retry.then_some(Some(found)).ok_or(SessionError::KeyReused);
         }
+        self.make_room(now, key).map(|()| None)
+    }
+
+    /// Fails if there is no room for a new key.
+    fn make_room(&mut self, now: ClusterTime, key: &KeyUse) -> Result<(), SessionError> {
         // After a pause, most keys can be expired ones that wait for their removal. Only their chunks know
         // their users.
         while self.counts(key)[1] >= key.user_keys_max && self.has_expired_keys(now) {
@@ -212,12 +199,44 @@ impl KeyTable {
         let result = match () {
             () if of_user >= key.user_keys_max => Err(SessionError::TooManyKeysOfUser),
             () if all >= key.keys_max => Err(SessionError::TooManyKeys),
-            () => Ok(None),
+            () => Ok(()),
         };
         if is_exact || result.is_err() {
             note_key_usage([(all + 1, key.keys_max), (of_user + 1, key.user_keys_max)]);
         }
         result
+    }
+
+    /// Returns whether a key is new, and fits beside the `unapplied` ones of all users and of its own. Changes
+    /// no key.
+    pub(in crate::replica) fn admits(&mut self, now: ClusterTime, key: &KeyUse, unapplied: [u64; 2]) -> bool {
+        if self.get(key.id).is_some_and(|it| it.receipt().expires() >= now) {
+            return false;
+        }
+        let [mut all, mut of_user] = self.counts(key);
+        if all + unapplied[0] >= key.keys_max && self.has_expired_keys(now) {
+            all = self.chunks.count_from(head(now, [0; _]));
+        }
+        let mut expired = self.chunks.names(Bound::Unbounded).take_while(|name| expiry(*name) < now);
+        while of_user + unapplied[1] >= key.user_keys_max
+            && let Some(chunk) = expired.next().map(|name| self.chunks.read(name))
+        {
+            of_user -=
+                unpack(&chunk).filter(|it| it.0.expires() < now && it.0.user() == key.user).count() as u64;
+        }
+        all + unapplied[0] < key.keys_max && of_user + unapplied[1] < key.user_keys_max
+    }
+
+    /// Stores the key of a write that has run. The leader has checked the limits.
+    pub(in crate::replica) fn executed(
+        &mut self,
+        now: ClusterTime,
+        key: &KeyUse,
+        output: &[u8],
+        budget: u64,
+    ) {
+        _ = self.make_room(now, key);
+        self.record(now, key, output, budget);
     }
 
     /// Returns how long it takes until enough keys have expired to make room for this one.

@@ -10,8 +10,8 @@ use super::{
 };
 use crate::{
     error::SessionError,
-    replica::outcome::{Earlier, Outcome, SKIPPED, explain_output},
-    state_machine::{BatchStateMachine, Encoding, Position},
+    replica::outcome::{Earlier, Outcome, explain_output, is_mark},
+    state_machine::{BatchStateMachine, Encoding, Position, guarded},
     types::ClusterTime,
 };
 
@@ -47,9 +47,9 @@ impl KeyTable {
         expires: ClusterTime,
     ) -> Outcome<S::Output> {
         let is_retryable =
-            |it: &Receipt<'_>| S::ENCODING.decode(it.output()).is_ok_and(|it| S::is_retryable(&it));
+            |it: &Receipt<'_>| guarded(|| Ok(S::is_retryable(&S::ENCODING.decode(it.output())?))) == Ok(true);
         let kept: Option<Found> = self.forget(now, key, expires);
-        match kept.as_ref().map(Found::receipt).filter(|it| it.output() != SKIPPED && is_retryable(it)) {
+        match kept.as_ref().map(Found::receipt).filter(|it| !is_mark(it.output()) && is_retryable(it)) {
             Some(receipt) => Outcome::Expires(receipt.expires()),
             None => Outcome::Wait(self.time_until_room(now, key)),
         }

@@ -2,7 +2,7 @@
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{SKIPPED, Sequences, SessionId, SessionTable};
+use super::{Sequences, SessionId, SessionTable, is_mark};
 use crate::{state_machine::Encoding, types::ClusterTime};
 
 impl SessionTable {
@@ -14,19 +14,25 @@ impl SessionTable {
         encoding: Encoding,
         is_erased: impl Fn(&O) -> bool,
     ) {
-        self.erase_answers(now, &|answer| {
+        self.erase_answers(now, &|answer, _| {
             encoding.decode(answer).ok().is_none_or(|output| is_erased(&output))
         });
     }
 
-    fn erase_answers(&mut self, now: ClusterTime, is_erased: &dyn Fn(&[u8]) -> bool) {
-        let is_erased = |answer: &[u8]| !answer.is_empty() && answer != SKIPPED && is_erased(answer);
-        self.keys.erase(now, &is_erased);
+    /// The test also learns whether an output belongs to a key.
+    pub(in crate::replica) fn erase_answers(
+        &mut self,
+        now: ClusterTime,
+        is_erased: &dyn Fn(&[u8], bool) -> bool,
+    ) {
+        let is_erased =
+            |answer: &[u8], is_of_key| !answer.is_empty() && !is_mark(answer) && is_erased(answer, is_of_key);
+        self.keys.erase(now, &|answer| is_erased(answer, true));
         for id in Vec::<SessionId>::from_iter(self.sessions.keys().copied()) {
             self.change(id, |session| {
                 let mut changed = Sequences::new();
                 for (sequence, answer) in &mut session.answers {
-                    if is_erased(answer) {
+                    if is_erased(answer, false) {
                         session.answer_bytes -= std::mem::take(answer).len() as u64;
                         changed.push(*sequence);
                     }

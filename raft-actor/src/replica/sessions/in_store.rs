@@ -1,6 +1,6 @@
 //! Loads, saves and restores the table of a store, whose idempotency keys stay on disk.
 
-use std::{io, mem};
+use std::io;
 
 use super::{SessionTable, WRONG, read_sessions};
 use crate::{
@@ -16,14 +16,12 @@ impl SessionTable {
     /// Replaces the table with that of the last commit, and returns the records without the chunks.
     pub(crate) fn load_from(&mut self, backend: &mut dyn KeyBackend) -> Result<Records, StateMachineError> {
         let store = backend.chunks();
-        let (records, keys): (Records, KeyTable) = match mem::take(&mut self.keys).rolled_back(&*store) {
-            Some(keys) => (backend.load_without_chunks(None)?, keys),
-            None => {
-                let mut loader = Loader::default();
-                let mut add = |name: &[u8], chunk: &[u8]| Ok(loader.add(name, chunk).ok_or(WRONG)?);
-                (backend.load_without_chunks(Some(&mut add))?, loader.finish(&*store))
-            }
-        };
+        // Both tables together would need twice the memory.
+        self.keys = KeyTable::default();
+        let mut loader = Loader::default();
+        let mut add = |name: &[u8], chunk: &[u8]| Ok(loader.add(name, chunk).ok_or(WRONG)?);
+        let records: Records = backend.load_without_chunks(&mut add)?;
+        let keys: KeyTable = loader.finish(&*store);
         *self = SessionTable::from_records(&records, KeyRecords::Packed)?;
         // An older release has stored one record per key. They stay in memory until a batch converts them.
         match (self.keys.chunks.count, keys.chunks.count) {

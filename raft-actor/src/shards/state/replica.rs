@@ -20,7 +20,6 @@ use crate::{
         lock,
         requests::{Input, Outcome, Reply, unreachable, write_error},
     },
-    state_machine::BatchStateMachine,
     state_machine::Page,
     types::{GroupId, LogIndex, Role, ShardId, Term},
 };
@@ -120,8 +119,6 @@ struct Running {
     replicas: BTreeMap<GroupId, Replica>,
     /// The version of the cluster, or 0 until this node knows one above 1.
     decided_version: u32,
-    /// Whether the shard map has recorded that all nodes can read receipts.
-    is_upgraded: bool,
 }
 
 impl LocalReplicas {
@@ -141,9 +138,6 @@ impl LocalReplicas {
         // Under this lock, the replica can't miss a new version.
         let mut running = lock(&self.0);
         replica.set_cluster_version(running.decided_version);
-        if running.is_upgraded {
-            replica.note_cluster_upgrade();
-        }
         running.replicas.insert(group, replica);
     }
 
@@ -158,15 +152,6 @@ impl LocalReplicas {
 
     pub(crate) fn decided_version(&self) -> u32 {
         lock(&self.0).decided_version.max(1)
-    }
-
-    /// Lets the data groups on this node write receipts, if the membership of the shard map allows it.
-    pub(crate) async fn follow_upgrade<S: BatchStateMachine>(&self, map: &Node<S>) {
-        if !lock(&self.0).is_upgraded && map.membership().await.is_upgraded() {
-            let mut running = lock(&self.0);
-            running.is_upgraded = true;
-            running.replicas.values().for_each(|replica| replica.note_cluster_upgrade());
-        }
     }
 
     /// Lets the data groups on this node use a version.

@@ -114,7 +114,7 @@ pub(super) fn evidence() -> Evidence {
     set("needs_snapshots lacks_room_for_keys lacks_room_for_user_keys has_overdue_deadlines", json!(true));
     set("is_fire_slow is_disk_replaced self_repair was_failed_command_applied raises_counters", json!(true));
     let texts = "storage_warning snapshot_error digest_error refusal repair_waits replication_error \
-                 recent_apply_failure failure overload slow_read";
+                 recent_apply_failure store_problem failure overload slow_read";
     texts.split(' ').for_each(|field| set(field, json!(field)));
     let numbers = "id incarnation term voted_for fence leader first_index last_log_time flushed_index \
                    commit_index applied_index version transfer wanted_voters";

@@ -8,7 +8,7 @@ use raft_actor::internal;
 
 use super::Reason;
 
-const PHRASES: [(Reason, &str); 10] = [
+const PHRASES: [(Reason, &str); 11] = [
     (Reason::GroupRequired, "this program has several Raft groups"),
     (Reason::ShardRequired, "each session belongs to one shard"),
     (Reason::GroupNotFound, "none of the nodes that respond runs group"),
@@ -19,6 +19,7 @@ const PHRASES: [(Reason, &str); 10] = [
     (Reason::ApplicationFailed, internal::COMMAND_FAILED),
     (Reason::ApplicationFailed, internal::QUERY_FAILED),
     (Reason::NotYet, internal::NOT_YET),
+    (Reason::Duplicate, internal::CONFLICT),
 ];
 
 impl Reason {

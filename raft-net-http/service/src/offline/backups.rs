@@ -167,8 +167,10 @@ pub(crate) fn write(
     content: Content<'_>,
     check: &mut dyn FnMut(&mut dyn Read) -> Result<()>,
 ) -> Result<()> {
-    // A restore takes only the version and the origin from the members, and recognizes its backup by the id.
+    // A restore takes only the version, the origin and the switch from the members, and recognizes its backup
+    // by the id.
     let members = Membership::new([(NodeId(1), String::new())])?.with_version(head.version);
+    let members = members.with_rows(head.form == Form::Store);
     write_with_members(output, head, members.with_origin(head.origin()), content, check)
 }
 

@@ -31,9 +31,8 @@ pub(super) struct Shared(Mutex<State>);
 
 #[derive(Default)]
 pub(super) struct State {
-    /// The number of the transaction of the running batch, and that transaction.
-    pub(super) lent: Option<(u64, Arc<WriteTransaction>)>,
-    pub(super) aborted: Option<u64>,
+    /// The transaction of the running batch.
+    pub(super) lent: Option<Arc<WriteTransaction>>,
     pub(super) size: Size,
 }
 
@@ -76,30 +75,22 @@ impl Database {
     }
 
     /// Fails the database and unwinds if `call` fails.
-    fn in_batch<T>(&self, call: impl FnOnce(u64, &WriteTransaction) -> Result<T, redb::Error>) -> T {
-        let (number, write) = self.chunks.lock().lent.clone().expect("only a batch uses the chunks");
-        self.health.guard(|| call(number, &write)).unwrap_or_else(StoreError::raise)
+    fn in_batch<T>(&self, call: impl FnOnce(&WriteTransaction) -> Result<T, redb::Error>) -> T {
+        let write = self.chunks.lock().lent.clone().expect("only a batch uses the chunks");
+        self.health.guard(|| call(&write)).unwrap_or_else(StoreError::raise)
     }
 }
 
 impl ChunkStore for Database {
     fn read(&self, name: &[u8]) -> Vec<u8> {
-        self.in_batch(|_, write| {
+        self.in_batch(|write| {
             let missing = || redb::Error::Corrupted("a chunk of idempotency keys is missing".to_owned());
             verified_value(&write.open_table(RECORDS)?, name)?.ok_or_else(missing)
         })
     }
 
     fn write(&self, changes: Vec<RecordChange>) {
-        self.in_batch(|_, write| self.store(write, changes));
-    }
-
-    fn transaction(&self) -> u64 {
-        self.in_batch(|number, _| Ok(number))
-    }
-
-    fn aborted(&self) -> Option<u64> {
-        self.chunks.lock().aborted
+        self.in_batch(|write| self.store(write, changes));
     }
 
     fn note_size(&self, chunks: u64, bytes: u64) {

@@ -1,17 +1,11 @@
 //! The transaction that batches and reads share.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
-};
+use std::sync::Arc;
 
 use redb::WriteTransaction;
 use self_cell::self_cell;
 
 use crate::store_format::{ROWS, Raw};
-
-/// Numbers the transactions of all databases, because a table of keys outlives the rewrite of its file.
-static TRANSACTIONS: AtomicU64 = AtomicU64::new(0);
 
 type Rows<'a> = Option<redb::Table<'a, Raw, Raw>>;
 
@@ -29,13 +23,11 @@ pub(super) struct Pending {
     /// Opening the table costs half as much as a lookup, so it stays open from one read to the next.
     write: WithRows,
     pub(super) evictions_at_start: u64,
-    pub(super) number: u64,
 }
 
 impl Pending {
     pub(super) fn new(write: WriteTransaction, evictions_at_start: u64) -> Pending {
-        let number: u64 = TRANSACTIONS.fetch_add(1, Ordering::Relaxed);
-        Pending { write: WithRows::new(Arc::new(write), |_| None), evictions_at_start, number }
+        Pending { write: WithRows::new(Arc::new(write), |_| None), evictions_at_start }
     }
 
     pub(super) fn read<T>(

@@ -1,6 +1,7 @@
-//! The store's own row: the state of each index and of each dropped table, and the floor of the sequences.
+//! The store's own row: the state of each index and of each dropped table, the floor of the sequences, and the
+//! version.
 //!
-//! Only entries of the log change it, so all replicas agree. A store that uses none of these has no such row.
+//! Only entries of the log change it, so all replicas agree. Before the switch, a store may have no such row.
 
 use std::collections::BTreeMap;
 
@@ -23,6 +24,13 @@ pub(in crate::store) struct Catalog {
     /// The indexes that the store keeps up to date.
     pub(in crate::store) indexes: BTreeMap<String, IndexHead>,
     pub(in crate::store) dropped: BTreeMap<String, Dropped>,
+    /// The version that has begun, or 0 until the first tick. Release 0.2.0 must not see the field.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(in crate::store) version: u32,
+}
+
+fn is_zero(version: &u32) -> bool {
+    *version == 0
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]

@@ -29,10 +29,6 @@ use crate::{
 /// The maximum total size of the commands in one check. A larger command is sent alone.
 const CHECK_BYTES_MAX: usize = 1 << 20;
 
-/// The upper bits of each build. Without them, a leader of release 0.1.6 refuses the second format of keys.
-const SECOND_FORMAT: u64 = 0x02_b1f0;
-const BUILD_BITS: u32 = 40;
-
 pub(crate) struct Screening {
     machine_type: &'static MachineType,
     is_active: bool,
@@ -71,7 +67,7 @@ impl Screening {
         Screening {
             machine_type,
             is_active: machine_type.encoding != Encoding::Postcard,
-            build: (SECOND_FORMAT << BUILD_BITS) | ((machine_type.build)() >> (64 - BUILD_BITS)),
+            build: (machine_type.build)(),
             timeout,
             last_id: u64::from(run) << 32,
             peers: BTreeMap::new(),

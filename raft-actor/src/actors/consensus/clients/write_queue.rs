@@ -21,6 +21,8 @@ pub(crate) struct WriteQueue {
     /// The entries of the refusable writes that this node has appended in its current role, and not applied.
     /// Only these count for the cost, because cheap entries of the framework would lower it.
     unapplied: VecDeque<LogIndex>,
+    /// The time that runs have taken since the last measurement.
+    run_time: Duration,
     /// The time of the last refusal, and the cost of a write then.
     pub(crate) last_refusal: Option<(Time, Duration)>,
 }
@@ -31,6 +33,7 @@ impl WriteQueue {
             queue: Queue::new(request_timeout),
             log_work_max: LOG_WORK_MAX.min(request_timeout / 4),
             unapplied: VecDeque::new(),
+            run_time: Duration::ZERO,
             last_refusal: None,
         }
     }
@@ -39,15 +42,16 @@ impl WriteQueue {
         self.queue.is_empty()
     }
 
-    /// Takes the new writes, and leaves those that may enter the log now. Refuses the excess.
-    pub(crate) fn admit(&mut self, writes: &mut Vec<NewWrite>, applied: LogIndex, now: Time) {
+    /// Takes the new writes, and leaves those that may enter the log now. Refuses the excess. `in_runs`
+    /// writes have left the queue, but are not in the log yet.
+    pub(crate) fn admit(&mut self, writes: &mut Vec<NewWrite>, applied: LogIndex, in_runs: usize, now: Time) {
         if writes.is_empty() && self.queue.is_empty() {
             return;
         }
         // A restored snapshot has no report from the applier.
         self.forget_through(applied);
         let (room, mut begun): (usize, usize) =
-            (self.queue.room(self.log_work_max, now), self.unapplied.len());
+            (self.queue.room(self.log_work_max, now), self.unapplied.len() + in_runs);
         if self.queue.is_empty() && begun + writes.len() <= room {
             return;
         }
@@ -79,9 +83,17 @@ impl WriteQueue {
     /// Called when the state machine has spent `time` on the entries that end at `last`.
     pub(crate) fn applied(&mut self, last: LogIndex, time: Duration, now: Time) {
         let count: u64 = self.forget_through(last);
+        // The time of runs without writes counts for no later write.
+        let is_measured: bool = count > 0 || self.unapplied.is_empty();
+        let run_time: Duration =
+            if is_measured { std::mem::take(&mut self.run_time) } else { Duration::ZERO };
         if count > 0 {
-            self.queue.record(Work { count, time }, now);
+            self.queue.record(Work { count, time: time + run_time }, now);
         }
+    }
+
+    pub(crate) fn ran(&mut self, time: Duration) {
+        self.run_time += time;
     }
 
     fn forget_through(&mut self, last: LogIndex) -> u64 {

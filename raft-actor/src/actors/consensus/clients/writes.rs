@@ -95,6 +95,12 @@ impl Writes {
         }));
     }
 
+    /// Called when the core has appended a run with these writes.
+    pub(crate) fn appended(&mut self, writes: Vec<(LogId, NewWrite)>) {
+        let waiter = |(id, NewWrite { waiter, deadline, .. })| EntryWaiter { id, waiter, deadline };
+        self.in_log.extend(writes.into_iter().map(waiter));
+    }
+
     /// Called when the core has rejected the proposed writes. Returns them with their commands.
     pub(crate) fn rejected(&mut self, commands: Vec<Bytes>) -> impl Iterator<Item = NewWrite> {
         let writes = commands.into_iter().zip(self.unanswered.drain(..));

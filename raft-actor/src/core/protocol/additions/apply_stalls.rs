@@ -33,7 +33,7 @@ impl Protocol {
     /// recent hangs have ended after a similar time.
     pub(super) fn awaits_slow_command(&self) -> bool {
         self.apply_stalled_for(self.now).is_some_and(|it| it < self.hang_limit())
-            && self.is_applying_first()
+            && (self.is_applying_first() || self.logs_rows())
             && self.has_usable_state()
     }
 

@@ -62,6 +62,14 @@ impl Protocol {
         self.leadership().map_or_else(|| self.log.last_time(), |leadership| leadership.clock.now())
     }
 
+    /// Returns what [`Protocol::cluster_time`] would be in a step at `now`.
+    pub(crate) fn cluster_time_at(&self, now: Time) -> ClusterTime {
+        let Some(ClusterClock { start, elapsed }) = self.leadership().map(|it| it.clock) else {
+            return self.cluster_time();
+        };
+        start.after(elapsed + self.counted(now.since(self.now)))
+    }
+
     pub(crate) fn last_log_time(&self) -> ClusterTime {
         self.log.last_time()
     }
@@ -105,14 +113,15 @@ impl Protocol {
         }
     }
 
-    /// Advances the clock of a leader. A long pause counts only as one election timeout: if the machine was
-    /// suspended, the other nodes have probably elected another leader.
+    /// Returns how much of this time a leader counts. A long pause counts only as one election timeout: if the
+    /// machine was suspended, the other nodes have probably elected another leader.
+    fn counted(&self, elapsed: Duration) -> Duration {
+        // Before the skip, no client can renew a lease.
+        if self.waits_for_skip() { Duration::ZERO } else { elapsed.min(self.config.election_timeout_min) }
+    }
+
     pub(super) fn advance_cluster_time(&mut self, elapsed: Duration) {
-        if self.waits_for_skip() {
-            // No client can renew a lease in this time.
-            return;
-        }
-        let elapsed = elapsed.min(self.config.election_timeout_min);
+        let elapsed: Duration = self.counted(elapsed);
         if let Some(leadership) = self.leadership_mut() {
             leadership.clock.elapsed += elapsed;
         }
@@ -121,7 +130,8 @@ impl Protocol {
     /// Returns the time at which the leader must append an entry for the state machine. Returns `None` if the
     /// state machine waits for nothing, or if the log already has an entry with the awaited time.
     fn next_time_entry(&self) -> Option<ClusterTime> {
-        let deadline = self.applying.deadline?;
+        // A run has its own entries for that.
+        let deadline = self.applying.deadline.filter(|_| !self.runs_requests())?;
         let last = self.log.last_time();
         let awaited = Some(deadline).filter(|deadline| *deadline > last)?;
         (self.accepts_proposals().is_ok() && !self.is_log_full())

@@ -1,6 +1,6 @@
 //! What the members and the leader tell each other about a failed command.
 //!
-//! Release 0.1.6 decodes every field of these messages, so the unused ones stay.
+//! Release 0.2.0 decodes every field of these messages, so the unused ones stay.
 
 use std::collections::BTreeMap;
 
@@ -39,9 +39,9 @@ pub(super) struct Report {
     touched: LogId,
     pub(super) failure: Option<ApplyFailure>,
     releases: Releases,
-    /// Whether the message also has [`Upgraded`].
+    /// Whether the message also has [`AllowsSwitch`].
     #[serde(skip)]
-    pub(super) is_upgraded: bool,
+    pub(super) allows_switch: bool,
     /// Whether it also has [`HasMismatch`].
     #[serde(skip)]
     has_mismatch: bool,
@@ -53,6 +53,14 @@ struct HasMismatch;
 
 impl Tagged for HasMismatch {
     const TAG: u32 = tag::MISMATCH;
+}
+
+/// The sender can follow the [switch](super::switch).
+#[derive(Serialize, Deserialize)]
+struct AllowsSwitch;
+
+impl Tagged for AllowsSwitch {
+    const TAG: u32 = tag::ALLOWS_SWITCH;
 }
 
 impl Tagged for Inquiry {
@@ -107,9 +115,9 @@ impl Protocol {
         } else if let Some(report) = extensions.get::<Report>().filter(|report| report.term == term)
             && let Some(peer) = self.leadership_mut().and_then(|leadership| leadership.peers.get_mut(&from))
         {
-            let [is_upgraded, has_mismatch] =
-                [tag::UPGRADED, tag::MISMATCH].map(|it| extensions.contains(it));
-            peer.report = Some(Box::new(Report { is_upgraded, has_mismatch, ..report }));
+            let [allows_switch, has_mismatch] =
+                [tag::ALLOWS_SWITCH, tag::MISMATCH].map(|it| extensions.contains(it));
+            peer.report = Some(Box::new(Report { allows_switch, has_mismatch, ..report }));
             // The followers need not wait for this leader to apply what another node has applied.
             self.commit_to(progress.as_ref().map_or(LogIndex(0), |it| it.applied.min(self.commit_index)));
         } else {
@@ -167,6 +175,7 @@ impl Protocol {
         extensions.set(Some(value));
         extensions.set(self.config.skips_panics().then_some(&progress));
         extensions.set(self.receipts.is_in_node.then_some(&Upgraded));
+        extensions.set(self.allows_switch().then_some(&AllowsSwitch));
         extensions.set(self.mismatch().map(|_| &HasMismatch));
         self.effects.push(Effect::Send { to, message: Message::Extension(extensions) });
     }
@@ -181,7 +190,7 @@ impl Protocol {
             applicable: self.last_applicable(),
             touched: self.last_touched(),
             releases: Releases::new(),
-            is_upgraded: true,
+            allows_switch: self.allows_switch(),
             has_mismatch: self.mismatch().is_some(),
             failure: self.halt().map(|(failure, _)| failure.clone()),
         }
@@ -196,7 +205,7 @@ impl Protocol {
             has_failure
                 || peer.has_mismatch()
                 || (self.config.skips_panics() && is_due(peer))
-                || (peer.report.is_none() && self.lacks_upgrade_record())
+                || (peer.report.is_none() && self.lacks_switch())
         };
         let peers = leadership.peers.iter().filter(|(node, peer)| asks(peer) && self.is_in_contact(**node));
         for to in Vec::from_iter(peers.map(|(node, _)| *node)) {

@@ -62,15 +62,13 @@ impl Protocol {
     }
 
     /// If a stop must take a snapshot, returns the id of the one that stays beside it. After a failure, the
-    /// snapshot could contain a new field, which would prevent the return to the previous build. Before all
-    /// members are upgraded, it would keep the results of a replay that no receipt has checked.
+    /// snapshot could contain a new field, which would prevent the return to the previous build.
     pub(crate) fn last_snapshot_keeps(&self) -> Option<u64> {
         let has_failed: bool =
             self.halt().is_some() || self.mismatch().is_some() || self.failures.is_rebuilding;
         let is_settled: bool =
             !(self.has_lost_state || self.is_replacing_state() || self.is_applying_first());
         let is_due: bool = self.snapshots.latest.as_ref()?.last.index < self.dispatched_index
-            && self.is_upgraded()
             && !self.log.is_first_layout_after(self.dispatched_index)
             && self.membership().contains(self.id);
         self.snapshot_to_keep().filter(|_| is_due && is_settled && !has_failed).map(|it| it.id)

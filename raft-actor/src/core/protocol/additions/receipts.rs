@@ -1,19 +1,19 @@
 //! The first application of an entry defines its result, and every other build must reproduce it.
 //!
-//! A leader records the results of its own term in [receipts](crate::receipt), once all members can read
-//! them. A node with another build holds each such entry back until it has found its receipt. A receipt
-//! states a fact about committed entries, so it need not be committed itself. If the term ends without one,
-//! the entry stays unchecked, so nobody waits for a leader that has crashed.
+//! A leader records the results of its own term in [receipts](crate::receipt). A node with another build
+//! holds each such entry back until it has found its receipt. A receipt states a fact about committed entries,
+//! so it need not be committed itself. If the term ends without one, the entry stays unchecked, so nobody
+//! waits for a leader that has crashed. From its [switch](super::switch) on, a store needs no receipts.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
-use super::{membership_checks::Amendment, state::Protocol};
+use super::state::Protocol;
 use crate::{
     core::{Effect, LogReader},
     entry::{Entry, Payload},
     membership::Membership,
     receipt::{Announcement, EntryResult, RESULTS_MAX, Recorder, is_receipt, results_in},
-    types::{LogId, LogIndex, NodeId, Term, Time},
+    types::{LogId, LogIndex, Term, Time},
 };
 
 /// How long a receipt waits for the next command, with which it shares an fsync.
@@ -27,8 +27,6 @@ pub(super) struct Receipts {
     own: Option<Recorder>,
     /// Whether an operator has accepted the results of this build.
     is_accepted: bool,
-    /// Replaces the record in the membership of a data group.
-    pub(super) is_cluster_upgraded: bool,
     /// For each term that another build has led: its announcement, and the last result found so far.
     checked: BTreeMap<Term, (LogIndex, LogIndex)>,
     /// No entry through this one gets a receipt that the applier lacks.
@@ -66,29 +64,6 @@ impl Protocol {
     }
 }
 
-// The record that all members can read receipts.
-impl Protocol {
-    pub(super) fn is_upgraded(&self) -> bool {
-        self.receipts.is_cluster_upgraded || self.membership().is_upgraded()
-    }
-
-    /// A data group can move to any node, so it follows the record of the shard map.
-    pub(super) fn lacks_upgrade_record(&self) -> bool {
-        self.receipts.is_in_node && !self.is_data_group() && !self.membership().is_upgraded()
-    }
-
-    pub(super) fn record_upgrade(&mut self) {
-        let is_upgraded = |node: NodeId| {
-            node == self.id
-                || self.peer(node).and_then(|it| it.report.as_ref()).is_some_and(|it| it.is_upgraded)
-        };
-        if self.lacks_upgrade_record() && self.membership().nodes().all(is_upgraded) {
-            // After a refusal, the next heartbeat tries again.
-            _ = self.append_membership(Amendment::Upgraded);
-        }
-    }
-}
-
 // The leader.
 impl Protocol {
     fn recording(&self) -> Option<&Recording> {
@@ -105,7 +80,6 @@ impl Protocol {
             return self.record_results();
         }
         if self.receipts.own.is_some()
-            && self.is_upgraded()
             && let Some(leadership) = self.leadership_mut()
         {
             leadership.recording = Some(Recording::default());
@@ -167,9 +141,13 @@ impl Protocol {
         self.recording().is_some_and(|it| !it.unrecorded.is_empty() || it.last_receipt > self.commit_index)
     }
 
-    /// Returns the entry that this leader must apply before a transfer, so that all results are recorded.
+    /// Returns the entry that this leader must apply before a transfer, so that all results are recorded, and
+    /// all clients are answered.
     pub(super) fn last_to_record(&self) -> LogIndex {
-        match self.recording().is_some() && !self.disk_is_behind_quorum() && !self.is_log_full() {
+        match (self.recording().is_some() || self.logs_rows())
+            && !self.disk_is_behind_quorum()
+            && !self.is_log_full()
+        {
             true => self.log.last().index.min(self.last_applicable()),
             false => LogIndex(0),
         }
@@ -201,6 +179,7 @@ impl Protocol {
                 self.follow_announcement(Announcement { id: entry.id, recorder });
             } else if checked.get(&entry.id.term).is_some_and(|(it, _)| entry.id.index > *it.max(covered))
                 && own.has_result(entry)
+                && !self.logs_rows_at(entry.id.index)
             {
                 self.receipts.held = Some(entry.id);
                 return position;

@@ -117,6 +117,12 @@ impl Protocol {
         if failure.entry.index != index {
             return Err(format!("the group waits at index {}, and not at {index}", failure.entry.index));
         }
+        if self.membership().logs_rows() {
+            return Err(format!(
+                "later entries may contain rows that rest on the entry at index {index}; start a build that \
+                 can apply it, and correct the rows with `raftctl table`"
+            ));
+        }
         if self.has_receipt(failure.entry) {
             return Err(format!(
                 "another build has applied the entry at index {index}, and recorded its result; start that \

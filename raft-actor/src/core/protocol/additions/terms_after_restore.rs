@@ -140,6 +140,14 @@ impl Protocol {
                 || entry.index.0 < purged.index.0.saturating_sub(ENTRIES_SKIPPED / 2))
     }
 
+    /// Returns whether the log begins at the new index, and has nothing but the leader's no-op and elections.
+    pub(super) fn is_just_restored(&self) -> bool {
+        let purged: LogId = self.log.purged();
+        purged.term.0 >= TERMS_SKIPPED
+            && purged.term.0.checked_mul(ENTRIES_PER_TICK) == Some(purged.index.0)
+            && self.log.has_only_elections_from(purged.index.next().next())
+    }
+
     /// Returns whether this leader can't commit yet because it or its followers are skipping.
     pub(super) fn waits_for_skip(&self) -> bool {
         let begins_log =

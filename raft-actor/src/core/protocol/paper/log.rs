@@ -124,16 +124,24 @@ impl Log {
 
     /// Returns whether the log is complete, and contains only memberships and the first entry of each term.
     pub(super) fn has_only_elections(&self) -> bool {
+        self.purged() == LogId::ZERO && self.has_only_elections_from(LogIndex(1))
+    }
+
+    pub(super) fn has_only_elections_from(&self, first: LogIndex) -> bool {
         let begins_term =
             |index: u64| self.terms.term_at(LogIndex(index - 1)) != self.terms.term_at(LogIndex(index));
         let has_members = |index: u64| self.memberships.iter().any(|(id, _)| id.index.0 == index);
-        self.purged() == LogId::ZERO
-            && (1..=self.last().index.0).all(|index| begins_term(index) || has_members(index))
+        (first.0..=self.last().index.0).all(|index| begins_term(index) || has_members(index))
     }
 
     /// Returns whether the entry after `index` is in the first layout.
     pub(super) fn is_first_layout_after(&self, index: LogIndex) -> bool {
-        self.memberships.iter().rfind(|(id, _)| id.index <= index).unwrap_or(&self.base).1.is_first_layout()
+        self.membership_at(index).is_first_layout()
+    }
+
+    /// Returns the newest membership at or before `index`.
+    pub(super) fn membership_at(&self, index: LogIndex) -> &Membership {
+        &self.memberships.iter().rfind(|(id, _)| id.index <= index).unwrap_or(&self.base).1
     }
 
     /// Returns the index of the last entry before which a version later than `version` came into force.

@@ -17,8 +17,8 @@ pub(super) enum Amendment {
     /// Forgets the incarnation and the progress of a member that has [lost its disk](super::lost_disks).
     ForgetDisk(NodeId),
     Version(u32),
-    /// Records that all members can read [receipts](super::receipts).
-    Upgraded,
+    /// From here on, the store [logs rows](super::switch).
+    Switch,
     Decision(Decision),
     EndFirstLayout,
     /// Draws the origin of a new cluster, in the first entry of its first leader.
@@ -52,7 +52,7 @@ impl Protocol {
                 next
             }
             Amendment::Version(version) if version > now.version() => now.clone().with_version(version),
-            Amendment::Upgraded => now.clone().with_upgrade(true),
+            Amendment::Switch => now.clone().with_rows(true),
             Amendment::Decision(decision) => now.clone().with_decision(Some(&decision)),
             // The condition of its kind does not hold.
             _ => return Err(ChangeError::NotReady),
@@ -65,7 +65,11 @@ impl Protocol {
     /// Returns whether the log has only the initial members. A leader with such a log knows that no other
     /// origin, and no command, is committed (Raft §5.4). A backup is compacted, and brings its own origin.
     fn is_before_origin(&self) -> bool {
-        self.lacks_upgrade_record() && self.log.last().index.0 == 1 && self.log.purged() == LogId::ZERO
+        self.receipts.is_in_node
+            && !self.is_data_group()
+            && self.membership().origin().is_none()
+            && self.log.last().index.0 == 1
+            && self.log.purged() == LogId::ZERO
     }
 
     /// Returns whether this node leads, does not transfer leadership, and has completed every change.

@@ -20,18 +20,25 @@ use crate::{
 impl Protocol {
     /// Appends commands of clients to the log.
     pub(super) fn propose(&mut self, commands: Vec<Bytes>) {
-        if let Err(leader) = self.accepts_commands() {
+        let is_plain = if self.runs_requests() { Err(None) } else { Ok(()) };
+        if let Err(leader) = self.accepts_commands().and(is_plain) {
             self.effects.push(Effect::ProposalRefused { leader, commands });
             return;
         }
         self.precede_with_receipt();
+        let count = commands.len() as u64;
+        let first = self.append_commands(commands, self.cluster_time());
+        self.effects.push(Effect::Proposed { first, count });
+    }
+
+    /// Returns the log ID of the first command.
+    pub(super) fn append_commands(&mut self, commands: Vec<Bytes>, time: ClusterTime) -> LogId {
         let first = LogId::new(self.term(), self.log.last().index.next());
-        let (count, time) = (commands.len() as u64, self.cluster_time());
         let entries = commands.into_iter().zip(first.index.0..).map(|(command, index)| {
             Entry::new(LogId::new(first.term, LogIndex(index)), Payload::Command(command)).with_time(time)
         });
         self.append(entries.collect::<Vec<_>>().into());
-        self.effects.push(Effect::Proposed { first, count });
+        first
     }
 
     /// Does the same as [`Protocol::accepts_proposals`], and also checks for disk space.

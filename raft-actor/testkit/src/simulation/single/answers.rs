@@ -1,7 +1,8 @@
 //! Compares the answers that clients received with the committed log.
 //!
 //! After the run, this module applies the log once to a state machine without faults. It has its own
-//! implementation of sessions, which shares only the encoding of commands with the real one.
+//! implementation of sessions, which shares only the encoding of commands with the real one. For a store, it
+//! runs no command, but takes the rows and the outputs from the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,13 +15,15 @@ use super::{
 use crate::{
     invariants::{Violation, ensure},
     simulation::{
-        ACKNOWLEDGED_IS_KEPT, Command, EXACTLY_ONCE, LINEARIZABLE, Operation, Outcome, Output, Workload,
+        ACKNOWLEDGED_IS_KEPT, Command, EXACTLY_ONCE, FindDatabase, LINEARIZABLE, Operation, Outcome, Output,
+        Workload,
     },
 };
 use raft_actor::{
     entry::{Entry, Payload},
+    internal::execution::{Executed, RowSource, Verdict, Work, is_switched},
     sessions::{SessionCommand, Sessions},
-    state_machine::{self, BatchStateMachine, StateMachine},
+    state_machine::{self, BatchStateMachine, Encoding, RecordChange, StateMachine, StateMachineError},
     types::{LogId, LogIndex},
 };
 
@@ -54,22 +57,24 @@ struct Session {
 /// Checks all answers against the committed log, and returns the state at its end.
 pub(super) fn check_answers<W: Workload>(
     workload: &W,
+    store: Option<FindDatabase<W::Machine>>,
     committed: &[Entry],
     history: &[ObservedCall<W>],
 ) -> Result<ReferenceState<W>, Violation> {
     reads_are_fresh(history)?;
     let mut checker = Checker::new(workload, history);
     checker.check_reads()?;
-    let mut version = 1;
+    let (mut version, mut is_executed) = (1, false);
     for entry in committed {
         let at = state_machine::Position::new(entry.id).with_time(entry.time).with_version(version);
-        fire_if_due(&mut checker.machine, at);
-        if let Payload::Command(bytes) = &entry.payload {
-            let command = Sessions::<W::Machine>::decode_command(bytes).map_err(|error| {
-                let what = format!("{} was committed, but cannot be decoded: {error}", entry.id);
-                Violation { invariant: ACKNOWLEDGED_IS_KEPT, what }
-            })?;
-            checker.apply(at, bytes, command)?;
+        is_executed |= is_switched(entry);
+        if let Some(store) = store.filter(|_| is_executed) {
+            checker.follow(store, at, entry)?;
+        } else {
+            fire_if_due(&mut checker.machine, at);
+            if let Payload::Command(bytes) = &entry.payload {
+                checker.apply(at, bytes, None)?;
+            }
         }
         if let Payload::Membership(membership) = &entry.payload {
             version = membership.version();
@@ -109,13 +114,52 @@ impl<'a, W: Workload> Checker<'a, W> {
         checker
     }
 
+    /// Writes the rows of an entry after the switch, and checks the answer to its request.
+    fn follow(
+        &mut self,
+        store: FindDatabase<W::Machine>,
+        at: state_machine::Position,
+        entry: &Entry,
+    ) -> Result<(), Violation> {
+        let Some(executed) = Executed::of(entry) else { return Ok(()) };
+        let executor = store(&mut self.machine).executor().expect("the store has switched");
+        let written =
+            executor.write_rows(&mut OneEntry(Some((at.id.index, Bytes::copy_from_slice(executed.rows)))));
+        written.map_err(|error| undecodable(at.id, &error))?;
+        let request: Bytes = Bytes::copy_from_slice(executed.request);
+        match (executed.work, executed.verdict) {
+            (Work::Request, Verdict::Applied) => self.apply(at, &request, Some(executed.output)),
+            // A write that has not run has no command here, and no effect.
+            (Work::Request, Verdict::NotRun) if Sessions::<W::Machine>::decode_command(&request).is_ok() => {
+                self.apply(at, &request, Some(&[]))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns `None` if the log of a store has not kept the output.
+    fn output(
+        &mut self,
+        at: state_machine::Position,
+        command: Command<W>,
+        logged: Option<&[u8]>,
+    ) -> Option<Output<W>> {
+        match logged {
+            None => Some(self.machine.apply(at, command)),
+            Some(logged) => Encoding::MessagePack.decode(logged).ok().filter(|_| !logged.is_empty()),
+        }
+    }
+
+    /// `logged` is the output of a command that the leader has run.
     fn apply(
         &mut self,
         at: state_machine::Position,
         bytes: &Bytes,
-        command: SessionCommand<Command<W>>,
+        logged: Option<&[u8]>,
     ) -> Result<(), Violation> {
         let id = at.id;
+        let command =
+            Sessions::<W::Machine>::decode_command(bytes).map_err(|error| undecodable(id, &error))?;
         let (session, sequence, lowest_awaited, command) = match command {
             SessionCommand::WithoutSession(command) => {
                 *self.times.entry(bytes.clone()).or_default() += 1;
@@ -131,8 +175,8 @@ impl<'a, W: Workload> Checker<'a, W> {
                 ensure(is_same, ACKNOWLEDGED_IS_KEPT, || {
                     format!("{acknowledged:?} was acknowledged at {id}, but the log has {command:?} there")
                 })?;
-                let output = self.machine.apply(at, command);
-                return observed.map_or(Ok(()), |observed| check_write(observed, id, &output));
+                let output = self.output(at, command, logged);
+                return observed.map_or(Ok(()), |observed| check_write(observed, id, output.as_ref()));
             }
             SessionCommand::BuiltIn(_) => unreachable!("a `Simulation` has neither keys nor deliveries"),
             SessionCommand::Open(_) => {
@@ -157,16 +201,18 @@ impl<'a, W: Workload> Checker<'a, W> {
         let Some(state) = self.sessions.get_mut(&session.0) else { return Ok(()) };
         state.lowest_awaited = state.lowest_awaited.max(lowest_awaited);
         if sequence < state.lowest_awaited || !state.applied.insert(sequence) {
-            return Ok(());
+            return ensure(logged.is_none(), EXACTLY_ONCE, || {
+                format!("the leader has run write {sequence} of session {session} at {id}, which is not new")
+            });
         }
-        let output = self.machine.apply(at, command);
+        let output = self.output(at, command, logged);
         match self.in_sessions.get(&(session.0, sequence)) {
             Some(observed) => {
                 let was_refused = matches!(observed.call.outcome, Outcome::Failed);
                 ensure(!was_refused, EXACTLY_ONCE, || {
                     format!("{:?}, but it was applied at {id}", observed.call)
                 })?;
-                check_write(observed, id, &output)
+                check_write(observed, id, output.as_ref())
             }
             None => Ok(()),
         }
@@ -240,15 +286,32 @@ impl<'a, W: Workload> Checker<'a, W> {
     }
 }
 
+fn undecodable(id: LogId, error: &StateMachineError) -> Violation {
+    let what = format!("{id} was committed, but cannot be decoded: {error}");
+    Violation { invariant: ACKNOWLEDGED_IS_KEPT, what }
+}
+
+struct OneEntry(Option<(LogIndex, Bytes)>);
+
+impl RowSource for OneEntry {
+    fn next_rows(&mut self) -> Result<Option<(LogIndex, Option<Bytes>)>, StateMachineError> {
+        Ok(self.0.take().map(|(index, rows)| (index, Some(rows))))
+    }
+
+    fn records(&mut self) -> Vec<RecordChange> {
+        Vec::new()
+    }
+}
+
 /// Checks an acknowledged write. Its output must be that of the reference state machine, and its entry must
 /// have been committed between the beginning and the end of the call.
 fn check_write<W: Workload>(
     observed: &ObservedCall<W>,
     id: LogId,
-    output: &Output<W>,
+    output: Option<&Output<W>>,
 ) -> Result<(), Violation> {
     if let Outcome::Written(received) = &observed.call.outcome {
-        ensure(received == output, LINEARIZABLE, || {
+        ensure(output.is_none_or(|output| received == output), LINEARIZABLE, || {
             format!("{:?}, but at {id} the output is {output:?}", observed.call)
         })?;
         let (before, after) = observed.committed;

@@ -31,6 +31,7 @@ use crate::{
 use raft_actor::{
     entry::Payload,
     error::StartError,
+    internal::execution::Executed,
     node::{AnyNode, Node, ShutdownOutcome},
     runtime::{Affinity, timeout},
     sessions::SessionCommand,
@@ -92,7 +93,8 @@ async fn simulate<W: Workload>(run: Arc<Run<W>>, plan: &[PlannedFault]) -> Resul
     run.sleep(Duration::from_secs(10)).await;
     let history = std::mem::take(&mut *history.lock().unwrap_or_else(PoisonError::into_inner));
     let committed = run.monitor.committed_entries();
-    let reference = check_answers(&*run.simulation.workload, &committed, &history)?;
+    let reference =
+        check_answers(&*run.simulation.workload, run.simulation.own_database, &committed, &history)?;
     compare_nodes(&run, &reference, &history).await?;
     let calls: Vec<Call<W>> = history.into_iter().map(|observed| observed.call).collect();
     let workload = &run.simulation.workload;
@@ -205,6 +207,9 @@ impl<W: Workload> Run<W> {
     pub(super) fn has_erased_outputs(&self) -> bool {
         self.monitor.committed_entries().iter().any(|entry| {
             let Payload::Command(bytes) = &entry.payload else { return false };
+            if let Some(executed) = Executed::of(entry).filter(|_| self.simulation.own_database.is_some()) {
+                return executed.erases;
+            }
             matches!(
                 MonitoredStateMachine::<W>::decode_command(bytes),
                 Ok(SessionCommand::WithoutSession(command) | SessionCommand::InSession { command, .. })

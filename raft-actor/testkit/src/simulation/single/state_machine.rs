@@ -12,7 +12,11 @@ use crate::{
 };
 use raft_actor::{
     entry::{Payload, SnapshotView},
-    internal::Backend,
+    error::WriteError,
+    internal::{
+        Backend, MachineInfo,
+        execution::{KeepAnswer, Run},
+    },
     sessions::{SessionCommand, SessionOutput, SessionTable, Sessions},
     state_machine::{
         Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, RecordChange, Records, StateMachineError,
@@ -72,6 +76,7 @@ impl<W: Workload> BatchStateMachine for MonitoredStateMachine<W> {
     type Output = SessionOutput<Output<W>>;
 
     const ENCODING: raft_actor::Encoding = <W::Machine as BatchStateMachine>::ENCODING;
+    const INFO: MachineInfo = MachineInfo { takes_runs: true, ..MachineInfo::DEFAULT };
 
     fn apply_batch(&mut self, batch: &mut Batch<'_, Self>) -> Result<(), StateMachineError> {
         let MonitoredStateMachine { sessions, context, applied } = self;
@@ -87,6 +92,14 @@ impl<W: Workload> BatchStateMachine for MonitoredStateMachine<W> {
             })
         };
         failed_command::watch(|| sessions.apply_batch(&mut Batch::new(&mut commands)), &describe)
+    }
+
+    fn execute_batch(
+        &mut self,
+        run: &mut Run<'_>,
+        keep: KeepAnswer<'_, Self::Output>,
+    ) -> Result<(), StateMachineError> {
+        self.sessions.execute_batch(run, keep)
     }
 
     fn next_deadline(&self) -> Option<ClusterTime> {
@@ -195,6 +208,18 @@ impl<W: Workload> BatchSource<Sessions<DurableMachine<WithDeadline<W::Machine>>>
 
     fn encoded_command(&self) -> &[u8] {
         self.batch.encoded_command()
+    }
+
+    fn is_executed(&self) -> bool {
+        self.batch.is_executed()
+    }
+
+    fn executed_entry(&self) -> Option<Bytes> {
+        self.batch.executed_entry()
+    }
+
+    fn answer(&mut self, answer: Option<Result<SessionOutput<Output<W>>, WriteError>>) {
+        self.batch.answer(answer);
     }
 
     fn records(&mut self) -> Vec<RecordChange> {

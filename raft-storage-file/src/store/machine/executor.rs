@@ -1,0 +1,87 @@
+//! The store after the switch: the leader runs requests, and every node writes their rows.
+
+use bytes::Bytes;
+use raft_actor::{
+    LogIndex, StateMachineError,
+    internal::execution::{Executor, RowSource, RunSetup, RunWork, Unfit},
+};
+
+use super::{StoreMachine, version_in};
+use crate::store::{
+    Store,
+    logged_rows::MERGED_BYTES,
+    run::{Rules, Running, Uncommitted},
+    table::Schema,
+    transaction::Transaction,
+};
+
+impl<S: Store> StoreMachine<S> {
+    /// Calls `work` once, on the rows as the earlier runs have changed them.
+    pub(in crate::store) fn in_run(
+        &mut self,
+        setup: &RunSetup,
+        work: &mut dyn FnMut(&mut Running<'_, '_>) -> Result<(), StateMachineError>,
+    ) -> Result<(), StateMachineError> {
+        if setup.is_fresh {
+            self.uncommitted = Uncommitted::default();
+        }
+        let (database, mut result) = (&self.latest.database, Ok(()));
+        let Uncommitted { overlay, capacities, own_work } = &mut self.uncommitted;
+        overlay.progress = setup.progress.clone();
+        database.read_in_batch(&mut |write| {
+            let mut tables = Transaction::in_run(write, database, Schema(S::TABLES), std::mem::take(overlay))?;
+            capacities.take().into_iter().for_each(|it| tables.view.capacities = it);
+            let (rules, entry_bytes_max) = (Rules::of::<S>(), setup.entry_bytes_max);
+            // An error of the batch would also undo the applied entries before it.
+            result = work(&mut Running { tables: &mut tables, own_work, rules, entry_bytes_max });
+            (*overlay, *capacities) = (std::mem::take(tables.overlay()), Some(tables.capacities.clone()));
+            Ok(Vec::new())
+        })?;
+        result
+    }
+}
+
+impl<S: Store> Executor for StoreMachine<S> {
+    fn run(&mut self, setup: &RunSetup, work: RunWork<'_>) -> Result<(), StateMachineError> {
+        self.in_run(setup, &mut |running| {
+            // Since this node has started, the leader may have had other declarations.
+            if setup.is_fresh {
+                let tables: &Transaction<'_> = running.tables;
+                let has_rows = |name: &str| tables.has_rows(name);
+                let fits = tables.catalog()?.check_switched(tables.schema, tables.members_version, &has_rows);
+                fits.map_err(|error| Unfit(error.to_string()))?;
+            }
+            work(running)
+        })
+    }
+
+    fn write_rows(&mut self, source: &mut dyn RowSource) -> Result<(), StateMachineError> {
+        let is_switch: bool = !std::mem::replace(&mut self.latest.is_switched, true);
+        let (mut last, mut count): (LogIndex, u64) = Default::default();
+        self.write(|tables| {
+            let (mut merged, mut bytes, mut may_have_members): (Vec<Bytes>, usize, bool) = Default::default();
+            while let Some((index, rows)) = source.next_rows()? {
+                (last, count, may_have_members) = (index, count + 1, may_have_members || rows.is_none());
+                bytes += rows.as_ref().map_or(0, Bytes::len);
+                merged.extend(rows);
+                if bytes >= MERGED_BYTES {
+                    tables.write_logged(&std::mem::take(&mut merged))?;
+                    bytes = 0;
+                }
+            }
+            tables.write_logged(&merged)?;
+            let records = source.records();
+            if may_have_members {
+                tables.view.members_version = version_in::<S>(&records)?;
+            }
+            Ok(records)
+        })?;
+        self.uncommitted.overlay.forget_through(last);
+        self.unflushed_entries += count;
+        // After a crash, a later build would otherwise run the plain entries again, with other rules.
+        if is_switch {
+            self.latest.database.flush()?;
+        }
+        Ok(())
+    }
+}
