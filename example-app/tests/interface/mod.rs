@@ -3,16 +3,13 @@
 mod exit_codes;
 mod routes;
 
-use std::{collections::BTreeSet, fs, process::Command, time::Duration};
+use std::{collections::BTreeSet, fs, process::Command};
 
 use example_app::{commands::command_line, settings::definitions};
 use raft_actor_admin::metrics::METRICS;
 use raft_harness::pins;
 
-use crate::{
-    PROGRAM,
-    harness::{Cluster, wait_until},
-};
+use crate::{PROGRAM, harness::Cluster};
 
 #[test]
 fn an_update_adds_pins_but_never_removes_one() {
