@@ -1,16 +1,16 @@
 # The steps that use earlier releases: their nodes, and the programs in their documentation.
 
 declare -A releases=(
-    [0.1.5]=7bcd597bbad5af840925461377eaadb05803803c
     [0.1.6]=4670ae7aa6a256e4d063f29997bcfe03bf630a2c
+    [0.2.0]=22ebd988bcc9e18cedcefe1a150458ac2c00c3ac
 )
 # A rolling upgrade works from the baseline. The version gate refuses the release before it.
-baseline=0.1.6
-before_baseline=0.1.5
+baseline=0.2.0
+before_baseline=0.1.6
 # The programs of each release that the upgrade tests run.
-declare -A released_programs=([0.1.5]="example-app raftctl" [0.1.6]="example-app raftctl test-app vouchers")
+declare -A released_programs=([0.1.6]="example-app raftctl" [0.2.0]="example-app raftctl test-app")
 # The cached programs. Older checkouts share the cache, so a new layout needs a new name.
-released=$cache/releases-v4
+released=$cache/releases-v5
 old_separate_workspaces=(docs/sqlite example-app/composed)
 
 # unpack_release VERSION DIRECTORY [PATHS...]
@@ -26,9 +26,6 @@ unpack_release() {
 build_release() {
     local source=$scratch/source-$1 program
     unpack_release "$1" "$source"
-    # No program of the baseline shares a scope of keys between the users of a login.
-    [ "$1" != "$baseline" ] ||
-        install -D -m 644 -t "$source/example-app/src/bin" example-app/tests/operations/upgrade/vouchers.rs
     cargo_once build --quiet --locked --workspace --manifest-path "$source/Cargo.toml" \
         $(printf -- '--bin %s ' ${released_programs[$1]})
     for program in ${released_programs[$1]}; do
@@ -53,23 +50,7 @@ step_upgrade() {
 
 # follow_changelog DIRECTORY: applies the upgrade steps of CHANGELOG.md to the programs of the baseline.
 follow_changelog() {
-    find "$1" -type f -name '*.rs' -exec sed -i -e 's/\.defaults(Defaults::V2)//' -e 's/\bDefaults, //' {} +
-    # Commands, rows and serde states derive `PartialEq`.
-    local values='Acquire|Buy|Change|Command|Counter|Counters|Empty|Event|Locks|Lots'
-    values+='|NewBooking|Ordered|Queue|Reservation|Row|Shop|State|Statement|Text|Tickets|UserCommand'
-    local item="[^)]*\)\]\n(#\[.*\n)*(pub\S* )?(struct|enum) ($values)\b"
-    find "$1" -type f -name '*.rs' -exec \
-        perl -0pi -e "s/#\[derive\(\K(?![^)]*PartialEq)(?=[^)]*Deserialize$item)/PartialEq, /g" {} +
-    # Own snapshots without `SerdeMachine` get a check.
-    local check='fn check_snapshot(reader: \&mut dyn std::io::Read) -> Result<(), StateMachineError>'
-    sed -i "s/^    fn restore(/$check { Self::default().restore(reader) }\n&/" \
-        "$1"/docs/{examples/composed/seats/machine,tests/guides/simulator}.rs
-    # An anonymous route moves to the open routes.
-    local about='.route("/about", web::get().to(async || "A bank\\n"))'
-    sed -i -e 's/^ *\.route("\/about".*/;/' -e "s#raft\.serve(#raft.with_open_routes(|app| _ = app$about).serve(#" \
-        "$1/docs/examples/bank_public.rs"
-    # These tests start processes with a login and without TLS.
-    sed -i 's/"--webhook=stderr",/& "--insecure",/' "$1/example-app/booking/tests/main.rs"
+    :
 }
 
 # create_old_workspace DIRECTORY: this workspace, with the book and the example services of the baseline.

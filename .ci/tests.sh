@@ -4,7 +4,7 @@
 slow_targets=(--test slow --test docs --bin template --bin booking)
 upgrades='test(operations::upgrade::)'
 # `slow_tests` also runs this one, in which the upgrade changes the most files.
-one_upgrade='test(a_store_upgrades_without_v2)'
+one_upgrade='test(a_store_upgrades_under_load)'
 shrinking='test(operations::simulate::)'
 other_languages='test(other_languages::)'
 # Each takes minutes, and a shorter test in another step covers the same feature in another form of state.

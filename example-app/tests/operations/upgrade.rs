@@ -2,10 +2,8 @@
 //! directory with a subdirectory for each release.
 
 mod gate;
-mod keys;
 mod load;
 mod rolling;
-mod vouchers;
 
 use std::{
     env,
@@ -24,7 +22,7 @@ enum Release {
 }
 
 /// The oldest release that can run beside this one.
-const BASELINE: Release = Release::Old("0.1.6");
+const BASELINE: Release = Release::Old("0.2.0");
 
 impl Release {
     fn version(self) -> &'static str {

@@ -15,10 +15,10 @@ use crate::{
     sharded::repeat,
 };
 
-const OLDER: Release = Release::Old("0.1.5");
+const OLDER: Release = Release::Old("0.1.6");
 
 const ADVICE: &str =
-    "a release before 0.1.6; upgrade to 0.1.6 first, or stop all nodes and upgrade them together";
+    "a release before 0.2.0; upgrade to 0.2.0 first, or stop all nodes and upgrade them together";
 
 fn start(cluster: &mut Cluster, node: usize, release: Release) {
     cluster.program = release.program("example-app");

@@ -1,6 +1,6 @@
 //! Rolling upgrades from the baseline, under load.
 
-use std::{fs, net::TcpStream, process::Command, time::Duration};
+use std::{fs, process::Command, time::Duration};
 
 use raft_actor::{Role, shards::shard_of};
 use raft_actor_client::NodeStatus;
@@ -17,10 +17,6 @@ use crate::{
     harness::{self, Cluster, wait_until},
     sharded::{raftctl, repeat},
 };
-
-/// The settings of `Defaults::V2` in 0.1.6, for a program that opens its client routes.
-const V2: &str = "--join=auto --self-repair --voters-return --initial-snapshot --log-archive --uniform-json \
-    --upload-bytes-max=64MiB --feed-history --fair-key-limits --packed-keys";
 
 /// With the default election timeouts, a busy machine causes elections.
 const FLAGS: &str = "--trailing-entries=0 --snapshot-chunk-bytes=4096 --idempotency-key-lifetime=1h \
@@ -44,7 +40,6 @@ struct Upgrade<'a> {
     cluster: Cluster,
     load: &'a Load,
     form: Form,
-    has_v2: bool,
     /// The receiver of the outboxes.
     webhook: String,
     /// The release that each node runs.
@@ -58,12 +53,11 @@ struct Upgrade<'a> {
 }
 
 impl Upgrade<'_> {
-    fn start(cluster: Cluster, load: &Load, form: Form, has_v2: bool) -> Upgrade<'_> {
+    fn start(cluster: Cluster, load: &Load, form: Form) -> Upgrade<'_> {
         let mut upgrade = Upgrade {
             cluster,
             load,
             form,
-            has_v2,
             webhook: mock::always("200 OK", ""),
             releases: [BASELINE; 3],
             groups: if form == Form::Sharded { &[" --group 0", " --group 1", " --group 2"] } else { &[""] },
@@ -72,9 +66,7 @@ impl Upgrade<'_> {
             session_writes: 0,
         };
         (1..=3).for_each(|node| upgrade.spawn(node, BASELINE));
-        if has_v2 {
-            repeat(&upgrade.cluster, "init");
-        }
+        repeat(&upgrade.cluster, "init");
         upgrade.wait_until_healthy();
         if form == Form::Sharded {
             upgrade.session.push(("raft-shard", shard_of(COUNTER.as_bytes(), SHARDS).0.to_string()));
@@ -90,18 +82,16 @@ impl Upgrade<'_> {
         self.load.wait_for_writes(100);
         // The logs then have neither their first entry, nor the entries after the first scheduled backup.
         repeat(&self.cluster, "purge");
-        self.kill_after_upgrade(3);
+        self.restart(3, "TERM", Release::New);
         // The other two nodes run the old release, so the snapshots come from it.
         self.restart_behind(3, Release::New);
         self.use_mixed_cluster(1, 3);
         self.restart(2, "KILL", Release::New);
         // Here, they come from the new release.
         self.restart_behind(1, BASELINE);
-        if self.has_v2 {
-            // Each release repairs a lost disk of the other.
-            self.lose_disk(3, 1);
-            self.lose_disk(1, 2);
-        }
+        // Each release repairs a lost disk of the other.
+        self.lose_disk(3, 1);
+        self.lose_disk(1, 2);
         // The old release opens the log, the snapshots and the database of the new one.
         self.restart(3, "TERM", BASELINE);
         self.use_mixed_cluster(3, 2);
@@ -116,19 +106,6 @@ impl Upgrade<'_> {
         self.lose_disk(2, 1);
         (1..=self.session_writes).for_each(|sequence| self.write(sequence % 3 + 1, sequence));
         assert_eq!(self.load.post(1, "query", &[], &json!(COUNTER)), self.session_writes);
-    }
-
-    /// A store with single keys packs them in its first batch, and flushes that batch only later. This kills
-    /// the new release once as soon as it listens, and once between that batch and the flush.
-    fn kill_after_upgrade(&mut self, node: usize) {
-        assert!(self.cluster.signal(node, "TERM").success());
-        self.spawn(node, Release::New);
-        wait_until(TIMEOUT, "the node to listen", || TcpStream::connect(self.cluster.address(node)).is_ok());
-        self.cluster.kill(node);
-        self.spawn(node, Release::New);
-        self.load.wait_for_writes(1);
-        self.load.post(node, "query", &[], &json!(COUNTER));
-        self.restart(node, "KILL", Release::New);
     }
 
     fn use_mixed_cluster(&mut self, old: usize, new: usize) {
@@ -237,11 +214,10 @@ impl Upgrade<'_> {
         self.releases[node - 1] = release;
         let (mut command, cluster) = (self.command(release), &mut self.cluster);
         command.env("TEST_APP_WEBHOOK", &self.webhook).env(EXIT_WITH_PARENT, "1");
-        // The new release runs with its own default for `join`, which the harness would replace.
+        // The node runs with its own default for `join`, which the harness would replace.
         command.args(["--node-id", &node.to_string(), "--address", &cluster.address(node)]);
         command.args(["--members", &cluster.members(3), "--data"]).arg(cluster.data(node));
         command.arg("--backup-to").arg(cluster.path("backups")).args(FLAGS.split(' '));
-        command.args(V2.split(' ').filter(|_| self.has_v2 && release == BASELINE));
         cluster.spawn(node, command).expect("the program starts");
     }
 
@@ -304,10 +280,10 @@ impl Upgrade<'_> {
     }
 }
 
-fn upgrade(form: Form, has_v2: bool) {
+fn upgrade(form: Form) {
     let cluster = Cluster::new(BASELINE.program("test-app"), 3);
     let load = Load::new(cluster.addresses());
-    let mut upgrade = Upgrade::start(cluster, &load, form, has_v2);
+    let mut upgrade = Upgrade::start(cluster, &load, form);
     load.run_during(|| upgrade.run());
     // Shards have no log archive.
     if form != Form::Sharded {
@@ -317,38 +293,20 @@ fn upgrade(form: Form, has_v2: bool) {
 
 #[test]
 #[ignore = "needs earlier releases; run `.ci/run upgrade`"]
-fn a_plain_state_upgrades_without_v2() {
-    upgrade(Form::Plain, false);
-}
-
-#[test]
-#[ignore = "needs earlier releases; run `.ci/run upgrade`"]
-fn a_plain_state_upgrades_with_v2() {
-    upgrade(Form::Plain, true);
+fn a_plain_state_upgrades_under_load() {
+    upgrade(Form::Plain);
 }
 
 #[test]
 #[ignore = "needs earlier releases; run `.ci/run slow_tests`"]
-fn a_store_upgrades_without_v2() {
-    upgrade(Form::Stored, false);
+fn a_store_upgrades_under_load() {
+    upgrade(Form::Stored);
 }
 
 #[test]
 #[ignore = "needs earlier releases; run `.ci/run upgrade`"]
-fn a_store_upgrades_with_v2() {
-    upgrade(Form::Stored, true);
-}
-
-#[test]
-#[ignore = "needs earlier releases; run `.ci/run upgrade`"]
-fn shards_upgrade_without_v2() {
-    upgrade(Form::Sharded, false);
-}
-
-#[test]
-#[ignore = "needs earlier releases; run `.ci/run upgrade`"]
-fn shards_upgrade_with_v2() {
-    upgrade(Form::Sharded, true);
+fn shards_upgrade_under_load() {
+    upgrade(Form::Sharded);
 }
 
 /// Unlike the test application, the example composes its node, and encodes its commands with postcard.

@@ -13,7 +13,7 @@ use super::{
 };
 
 const COUNTS: Table<String, u64> = Table::new("counts");
-/// The queries read it, so the checks of their results also check it. An upgrade from 0.1.6 fills it.
+/// The queries read it, so the checks of their results also check it.
 const BY_KEY: Index<String, u64, (String, u64)> =
     COUNTS.index("by_key", |key, count| (key.clone(), *count)).unique().since(2);
 const VALUES: Table<String, String> = Table::new("values");
