@@ -218,24 +218,6 @@ fn a_follower_that_lacks_one_entry_for_long_has_stalled() {
 }
 
 #[test]
-fn a_closed_route_is_an_alarm_only_while_another_node_serves_the_client_routes() {
-    let cases = [(true, Some("true")), (true, Some("false")), (true, None), (false, Some("true"))];
-    for (has_refused, client_routes) in cases {
-        let mut nodes = healthy(3);
-        let notice = has_refused.then(|| ("route_is_closed".to_owned(), String::new()));
-        nodes.get_mut(&NodeId(1)).unwrap().notices.extend(notice);
-        let setting = client_routes.map(|value| ("client_routes".to_owned(), value.to_owned()));
-        nodes.get_mut(&NodeId(2)).unwrap().settings.extend(setting);
-
-        let (health, is_locked_out) = (Health::of(&nodes), has_refused && client_routes == Some("true"));
-        let alarms = Vec::from_iter(health.alarms.iter().map(|(it, nodes)| (&*it.name, nodes.clone())));
-        let expected = is_locked_out.then(|| ("clients_are_locked_out", BTreeSet::from([NodeId(1)])));
-        assert_eq!(alarms, Vec::from_iter(expected));
-        assert_eq!(health.is_healthy(), !is_locked_out);
-    }
-}
-
-#[test]
 fn evidence_survives_a_format_without_field_names() {
     simulate(1, async |runtime| {
         let mut all = Vec::from_iter(evidence(&start(runtime, 3).await).await.into_values());

@@ -83,7 +83,7 @@ fn a_request_with_invalid_headers_is_rejected_with_a_reason() {
         (String::new(), "400", "header raft-protocol-version must be a decimal number"),
         (HANDSHAKE.replace("node: 1", "node: one"), "400", "header raft-from-node must be a decimal number"),
         (HANDSHAKE.replace("node: 1", "node: 0"), "400", "a node id must be at least 1"),
-        (HANDSHAKE.replace("raft-release", "other"), "409", "node 1 runs a release before 0.1.6"),
+        (HANDSHAKE.replace("raft-release", "other"), "409", "node 1 runs a release before 0.2.0"),
         (HANDSHAKE.to_owned(), "400", ""),
     ];
     for (headers, status, reason) in cases {

@@ -63,8 +63,7 @@ impl Health {
                                nothing is delivered. Use the same value on every node.";
                 problems::ProblemKind::PartialDrill.alarm(message)
             });
-            let of_upgrade = locked_out_clients(evidence, nodes);
-            let of_node = application_alarms::of(evidence).into_iter().chain(of_drill).chain(of_upgrade);
+            let of_node = application_alarms::of(evidence).into_iter().chain(of_drill);
             for alarm in evidence.alarms.iter().cloned().chain(of_logs).chain(of_node) {
                 health.alarms.entry(alarm).or_default().insert(*node);
             }
@@ -117,15 +116,6 @@ impl Health {
             self.groups.iter().filter_map(move |(id, group)| Some((*id, *group.problems.get(&node)?)));
         causes.filter(|(_, cause)| !cause.can_serve())
     }
-}
-
-/// Stops a rolling upgrade at its first node if clients use routes that only the nodes of 0.1.6 still serve.
-fn locked_out_clients(own: &Evidence, nodes: &BTreeMap<NodeId, Evidence>) -> Option<Alarm> {
-    own.notices.get(problems::ProblemKind::RouteIsClosed.name())?;
-    nodes.values().find(|it| it.settings.get("client_routes").is_some_and(|value| value == "true"))?;
-    let message = "It refuses a client route that the nodes of 0.1.6 serve. Stop the upgrade, and deploy a \
-                   build that calls `with_command_check` or `with_client_routes`.";
-    Some(problems::ProblemKind::ClientsAreLockedOut.alarm(message))
 }
 
 /// Only the admin routes add versions to the evidence. Without any, no node counts as older.

@@ -36,7 +36,6 @@ problems! {
     BackupsNotDeleted "backups_not_deleted",
     ArchiveBroken "archive_broken",
     PartialDrill "partial_drill",
-    ClientsAreLockedOut "clients_are_locked_out",
     DrillNotRestored "drill_not_restored",
     MoveStuck "move_stuck",
     RestoreInProgress "restore_in_progress",

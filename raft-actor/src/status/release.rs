@@ -4,11 +4,11 @@ use crate::types::NodeId;
 
 /// Continues a sentence about a node, after "runs".
 pub const OLDER_RELEASE: &str =
-    "a release before 0.1.6; upgrade to 0.1.6 first, or stop all nodes and upgrade them together";
+    "a release before 0.2.0; upgrade to 0.2.0 first, or stop all nodes and upgrade them together";
 
 /// Judges the `framework_version` that the admin routes report. The releases before 0.1.3 report none.
 pub fn is_older_release(version: Option<&str>) -> bool {
-    matches!(version, None | Some("0.1.3" | "0.1.4" | "0.1.5"))
+    version.is_none_or(|version| version.starts_with("0.1."))
 }
 
 /// Says that these nodes run an older release, and what to do.

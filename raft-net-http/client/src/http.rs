@@ -85,7 +85,7 @@ pub enum ClientError {
     /// What to do: Do not repeat the write. If you need its result, read the state.
     #[error("the request was carried out, so do not repeat it: {node}: {message}")]
     Applied { node: String, message: String },
-    /// The cluster has a node before release 0.1.6, and the node that responds does not judge that.
+    /// The cluster has a node before release 0.2.0, and the node that responds does not judge that.
     /// What to do: Use the tools of that release until the cluster is upgraded.
     #[error("{message}; until then, use the raftctl of that release")]
     OlderRelease { message: String },

@@ -32,20 +32,20 @@ fn a_verdict_that_overlooks_an_older_node_is_refused() {
     let mut cluster = status_json(&Nodes::start(3, 0).address(1));
     let refusal =
         |cluster: &Value| run(&always("200 OK", &cluster.to_string()), &["health"]).unwrap_err().to_string();
-    cluster["health"]["framework_versions"] = json!({ "1": "0.1.6", "2": null, "3": "0.1.5" });
+    cluster["health"]["framework_versions"] = json!({ "1": "0.2.0", "2": null, "3": "0.1.6" });
     assert_eq!(
         refusal(&cluster),
-        "nodes 2, 3 run a release before 0.1.6; upgrade to 0.1.6 first, or stop all nodes and upgrade them \
+        "nodes 2, 3 run a release before 0.2.0; upgrade to 0.2.0 first, or stop all nodes and upgrade them \
          together; until then, use the raftctl of that release"
     );
 
     cluster["health"]["problems"] = json!([{ "name": "upgrade_needed", "nodes": [2, 3], "message": "" }]);
-    assert_eq!(column(&always("200 OK", &cluster.to_string())), ["FRAMEWORK", "0.1.6", "<0.1.3", "0.1.5"]);
+    assert_eq!(column(&always("200 OK", &cluster.to_string())), ["FRAMEWORK", "0.2.0", "<0.1.3", "0.1.6"]);
 
     // 0.1.2 sends no versions, and 0.1.1 no health.
     for (object, field) in [("/health", "framework_versions"), ("", "health")] {
         cluster.pointer_mut(object).unwrap().as_object_mut().unwrap().remove(field).unwrap();
-        assert!(refusal(&cluster).starts_with("the contacted node runs a release before 0.1.6"));
+        assert!(refusal(&cluster).starts_with("the contacted node runs a release before 0.2.0"));
     }
 }
 

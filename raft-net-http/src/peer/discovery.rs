@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use super::{
-    handshake::{GREETING_HEADER, REQUEST_HEADER, REQUEST_PATH},
+    handshake::{GREETING_HEADER, REQUEST_PATH},
     http_addresses::{HttpSettings, Member},
     transport::HttpTransport,
 };
@@ -99,8 +99,7 @@ impl Discovery {
 
     /// Returns whether `peer` serves HTTP at `address`.
     async fn greet(&self, peer: NodeId, address: &str, own: (NodeId, &str), http: &HttpTransport) -> bool {
-        // A release before 0.1.6 responds only to the request. Health needs its address to report it.
-        let headers = [(GREETING_HEADER, own.1), (REQUEST_HEADER, "null")];
+        let headers = [(GREETING_HEADER, own.1)];
         let mut socket = match http.open(peer, address, REQUEST_PATH, &headers, RESPONSE_BYTES_MAX).await {
             Ok((socket, _)) => socket,
             Err(TransportError::Refused { reason, .. }) => return says_not_a_member(&reason, own.0),

@@ -5,7 +5,6 @@
 //! busy, the connection fills up, so a sender that is too fast has to wait.
 
 mod admit;
-mod gate;
 mod links;
 mod progress;
 mod respond;
@@ -36,7 +35,6 @@ use raft_actor::{
 use tracing::{debug, error, info, warn};
 
 use self::{
-    gate::{Greeted, Unnamed},
     links::Links,
     progress::Progress,
     respond::{Responder, respond},
@@ -125,7 +123,6 @@ pub struct Endpoint {
     /// Set if strangers may [ask to join](super::join) these nodes.
     pub(crate) joinable: Option<Arc<Nodes>>,
     links: Arc<Mutex<Links>>,
-    greeted: Arc<Mutex<std::collections::BTreeMap<Unnamed, Greeted>>>,
     pub(crate) discovery: Arc<Discovery>,
     pub(super) http_addresses: HttpAddresses,
     /// Answers requests of other nodes.
@@ -154,7 +151,6 @@ impl Endpoint {
             is_sharded: None,
             joinable: None,
             links,
-            greeted: Arc::default(),
             discovery: Arc::default(),
             http_addresses: HttpAddresses::default(),
             responder,
@@ -253,6 +249,7 @@ impl Endpoint {
         let checked = handshake.and_then(|handshake| {
             self.check_certificate(&handshake, request)?;
             handshake.check(self.cluster, self.node)?;
+            handshake.check_release(request.headers())?;
             handshake.check_sharding(request.headers(), self.is_sharded)?;
             if joins { Ok(()) } else { self.accepts_peer(handshake.from) }.map(|()| handshake.from)
         });
@@ -313,22 +310,14 @@ impl Endpoint {
     async fn receive(
         &self,
         (from, number): (NodeId, u64),
-        mut unnamed: Option<Unnamed>,
         session: &mut Session,
         mut stream: AggregatedMessageStream,
     ) -> LinkEnd {
         loop {
-            let Received { mut batch, pings, end } = self.receive_batch(from, &mut stream).await;
+            let Received { batch, pings, end } = self.receive_batch(from, &mut stream).await;
             // If the sender was removed from the cluster, it receives the reason.
             if let Err(error) = self.accepts_peer(from) {
                 return LinkEnd::Rejected(error);
-            }
-            if let Some(sender) = unnamed.filter(|_| !batch.is_empty()) {
-                match self.screen(sender, &mut batch).await {
-                    Ok(true) => unnamed = None,
-                    Ok(false) => {}
-                    Err(error) => return LinkEnd::Rejected(error),
-                }
             }
             if !batch.is_empty() {
                 if let Err(error) = self.links().note_messages(from, number, &batch) {
@@ -398,15 +387,7 @@ struct Received {
 /// `GET` [`LINK_PATH`]: accepts a link from [`crate::HttpTransport`].
 async fn accept(request: HttpRequest, body: web::Payload, endpoint: web::Data<Endpoint>) -> HttpResponse {
     let channel = Channel::read(request.headers());
-    let checked = endpoint.check(&request, false).and_then(|from| {
-        let unnamed = endpoint.unnamed(from, request.headers());
-        Ok((
-            from,
-            channel?,
-            unnamed.inspect_err(|error| endpoint.log_rejection(Some(from), error, &request))?,
-        ))
-    });
-    let (from, channel, unnamed) = match checked {
+    let (from, channel) = match endpoint.check(&request, false).and_then(|from| Ok((from, channel?))) {
         Ok(checked) => checked,
         Err(error) => {
             return rejection(&error).map_body(|_, answer| close_after(answer, body.into_inner()));
@@ -437,7 +418,7 @@ async fn accept(request: HttpRequest, body: web::Payload, endpoint: web::Data<En
     }
     rt::spawn(async move {
         let reports = rt::spawn(progress.report(session.clone()));
-        let receive = endpoint.receive((from, number), unnamed, &mut session, stream);
+        let receive = endpoint.receive((from, number), &mut session, stream);
         let end = Abortable::new(receive, registration).await;
         reports.abort();
         endpoint.links().remove(from, number);

@@ -63,10 +63,10 @@ pub(crate) const PROCESS_HEADER: &str = "raft-process";
 /// Whether the sender is a sharded node: `true` or `false`. Optional.
 pub(crate) const SHARDED_HEADER: &str = "raft-sharded";
 
-/// In requests and responses, the release of the node. Release 0.1.6 and older ones don't send it.
+/// In requests and responses, the release of the node. Releases before 0.2.0 don't send it.
 pub(crate) const RELEASE_HEADER: &str = "raft-release";
 
-/// The refusal of a node without a responder. Before 0.1.6, a greeting also gets it.
+/// The refusal of a node without a responder.
 pub(crate) const NO_REQUESTS: &str = "the program of this node does not answer requests of other nodes";
 
 /// Why a link is rejected. The sender receives the error message.
@@ -241,6 +241,11 @@ impl Handshake {
             from: NodeId(number(FROM_HEADER)?),
             to: NodeId(number(TO_HEADER)?),
         })
+    }
+
+    /// Rejects a sender that does not name its release, because that release can't read the log of this one.
+    pub(crate) fn check_release(&self, headers: &HeaderMap) -> Result<(), HandshakeError> {
+        headers.contains_key(RELEASE_HEADER).ok_or(HandshakeError::OlderRelease { node: self.from })
     }
 
     /// Rejects the sender if exactly one of the two nodes is sharded. Either may leave that open.

@@ -13,7 +13,7 @@
 //! other node also sends pongs while data arrives, and each of them restarts both timeouts.
 
 mod evidence;
-mod greeting;
+mod release;
 
 use std::{
     future::poll_fn,
@@ -411,7 +411,7 @@ impl HttpLink {
         let (socket, Opened { written, disk, names_release }) = transport
             .open(peer, address, LINK_PATH, &[(CHANNEL_HEADER, channel.header())], CONTROL_BYTES_MAX)
             .await?;
-        if !names_release && transport.is_older(peer, address).await? {
+        if !names_release {
             let reason: String = older_release(&[peer]);
             return Err(TransportError::Refused { peer, address: address.to_owned(), reason });
         }

@@ -27,7 +27,7 @@ impl Settings {
     ///
     /// # Errors
     ///
-    /// At least half of `members` respond as a release before 0.1.6, so this node would find no quorum.
+    /// At least half of `members` respond as a release before 0.2.0, so this node would find no quorum.
     pub fn check_peers(&self) -> BoxFuture<'_, Result<(), String>> {
         let passed = || PASSED.lock().unwrap_or_else(PoisonError::into_inner);
         Box::pin(async move {
