@@ -1,9 +1,11 @@
 //! Opens the data that the releases have written. `README.md` describes the fixtures.
 
+mod club;
 mod database;
 mod encodings;
 mod first_layout;
 mod handover;
+mod indexes;
 mod later_versions;
 mod machines;
 mod orders;
@@ -19,8 +21,9 @@ use std::{collections::BTreeMap, fs, path::Path};
 use crc_fast::CrcAlgorithm;
 use tempfile::TempDir;
 
-const CHECKSUMS: [(&str, u32); 39] = [
+const CHECKSUMS: [(&str, u32); 40] = [
     ("eighth-handover", 0x234d_1935),
+    ("eighth-indexes", 0xc5cf_9e0d),
     ("eighth-plain", 0xe466_7ec6),
     ("eighth-shards", 0x212d_7fd1),
     ("eighth-tables", 0xba6e_ab16),
