@@ -15,6 +15,10 @@ impl Store for Map {
     fn apply(tables: &mut Transaction, _: Position, (key, value): (String, String)) -> StoreResult<()> {
         tables.insert(MAP, &key, &value)
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 async fn put(raft: StoreService<Map>, key: web::Path<String>, value: String) -> Result<String, Error> {

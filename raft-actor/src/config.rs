@@ -33,8 +33,8 @@ pub struct Config {
     pub inflight_bytes_max: u64,
     /// Maximum size of the recent entries that a node keeps in memory, in bytes. Default: 8 MiB.
     pub log_cache_bytes_max: u64,
-    /// Maximum size of one encoded command, in bytes. At least 1. Use the same value on every node. Default:
-    /// 2 MiB.
+    /// Maximum size of one encoded command, in bytes. With its changed rows, the entry of a store can have four
+    /// times as much. At least 1. Use the same value on every node. Default: 2 MiB.
     pub command_bytes_max: u64,
     /// Maximum number of writes in progress on a node, including those that other nodes forward to it.
     /// Further writes fail with `Overloaded`. At least 1. Values above 16,777,215 have no effect. Default:
@@ -60,7 +60,8 @@ pub struct Config {
     /// `NotLeader`. Default: true.
     pub forward_writes: bool,
     /// The newest version of the application's commands that this node allows. While one node has a limit,
-    /// the whole cluster keeps to it, and you can return to the previous build. 0 means no limit. Default: 0.
+    /// the whole cluster keeps to it, and you can return to the previous build. A store of release 0.2.0
+    /// also keeps logging commands. 0 means no limit. Default: 0.
     pub version_max: u32,
     /// Apply commands and run reads on the thread that sends heartbeats, instead of a worker thread. This is
     /// faster if every command and every read takes far less than a millisecond. Otherwise, the leader can

@@ -81,8 +81,8 @@ pub enum WriteError {
     #[error("the node has stopped")]
     Stopped,
     /// The write was not applied: the client could not connect to a node in another process, the shard of
-    /// the write is unavailable, or the disks are full.
-    /// What to do: Start the node, correct its address, or free disk space. If a shard is moving, retry after
+    /// the write is unavailable, the disks are full, or a store lacks a ready index or room in an outbox.
+    /// What to do: Start the node, correct its address, or free disk space. For a shard or a store, retry after
     /// a moment. If the node was removed, use another one.
     #[error("{reason}")]
     Unreachable {
@@ -90,7 +90,7 @@ pub enum WriteError {
         reason: String,
     },
     /// The write was rejected for another reason. For example, the leader cannot decode the command, the
-    /// command has no routing key, or `apply` has panicked on it.
+    /// command has no routing key, `apply` has panicked on it, or a store has refused a duplicate.
     /// What to do: Follow the advice in `reason`.
     #[error("{reason}")]
     Rejected {

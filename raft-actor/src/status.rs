@@ -160,6 +160,12 @@ pub struct Status {
     /// this node's time.
     #[serde(default)]
     pub is_fire_slow: bool,
+    /// Whether the state is a store that has not switched from logging commands to logging rows.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub logs_commands: bool,
+    /// The index of that switch, while the log has it.
+    #[serde(skip)]
+    pub(crate) switch: Option<LogIndex>,
     /// Set if a read has taken a second or more within the last minute. Names the slowest one and its time.
     #[serde(default)]
     pub slow_read: Option<String>,

@@ -52,6 +52,10 @@ mod as_root {
             let last = tables.range(TEXTS, ..)?.next_back().transpose()?.map_or(0, |row| row.0);
             tables.insert(TEXTS, &(last + 1), &Text(text)).map(|()| last + 1)
         }
+
+        fn is_refusal(_: &Self::Output) -> bool {
+            false
+        }
     }
 
     const TIMEOUT: Duration = Duration::from_secs(60);

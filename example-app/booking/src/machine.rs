@@ -153,6 +153,10 @@ impl Store for Rooms {
         let due = unpaid.range(..=at.time).page(None, EXPIRIES_MAX)?;
         due.rows.iter().try_for_each(|(id, row)| remove(tables, at, *id, row))
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 fn hold(tables: &mut Transaction, at: Position, customer: String, wanted: NewBooking) -> StoreResult<Output> {

@@ -84,6 +84,10 @@ impl Store for App {
         due.rows.iter().try_for_each(|(name, _)| tables.remove(SEATS, name).map(drop))
     }
     // ANCHOR_END: deadlines
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 // The result must be the same on every node, so use `at.time` instead of a clock.

@@ -55,14 +55,17 @@ impl Store for Club {
         let attempt = tables.get(ATTEMPTS, &())?.unwrap_or(0) + 1;
         tables.insert(ATTEMPTS, &(), &attempt)?;
         match command {
-            Command::Save(id, member) => {
-                if tables.try_insert(MEMBERS, &id, &member)?.is_err() {
-                    return Ok(Err("taken".to_owned()));
-                }
-            }
+            Command::Save(id, member) => match tables.insert(MEMBERS, &id, &member) {
+                Err(error) if error.is_duplicate() => return Ok(Err("taken".to_owned())),
+                written => written?,
+            },
             Command::Leave(id) => _ = tables.remove(MEMBERS, &id)?,
         }
         Ok(Ok(attempt))
+    }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
     }
 }
 

@@ -143,6 +143,10 @@ impl Store for Tables {
         }
         Ok(Ok(String::new()))
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 impl StoreQueries for Tables {

@@ -232,6 +232,10 @@ impl<K: Key + 'static> Store for OtherTables<K> {
     fn apply(_: &mut Transaction, _: Position, _: Value) -> StoreResult<Value> {
         Ok(Value::Null)
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 #[actix_web::test]

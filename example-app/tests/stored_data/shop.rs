@@ -179,6 +179,10 @@ impl Store for Tables {
     fn is_retryable(receipt: &Receipt) -> bool {
         is_retryable(receipt)
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 impl StoreQueries for Tables {

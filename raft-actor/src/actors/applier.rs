@@ -17,6 +17,7 @@ mod read_queue;
 mod read_time;
 mod rebuild;
 pub(crate) mod replay;
+mod rerun;
 mod results;
 mod runs;
 mod skips;

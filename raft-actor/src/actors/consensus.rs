@@ -602,7 +602,7 @@ impl Consensus {
             overload: self.clients.describe_overload(now),
             digest_error: self.reports.digests.error.clone(),
             recent_apply_failure: self.recently_failed_request(now).or_else(|| self.recent_failure(now)),
-            store_problem: self.clients.runs.problem.clone(),
+            store_problem: self.clients.runs.problem.clone().filter(|_| self.raft.role() == Role::Leader),
             storage_warning: self.reports.storage.text(),
             digests: self.reports.digests.recent.clone(),
             ..status

@@ -99,7 +99,7 @@ impl Scheduler {
         let backoff = Backoff::new(RETRY_MIN, RETRY_MAX.min(schedule.interval));
         let retention_backoff = Backoff::new(RETRY_MIN, schedule.interval);
         let mut pace = Pace { done: None, retry_at: Time(0), backoff, retention_backoff };
-        let mut memory = Memory::default();
+        let (mut memory, mut awaits_switch) = (Memory::default(), true);
         loop {
             sleep(&**runtime, TICK_MAX.min(schedule.interval / 20)).await;
             let overdue: Time = runtime.now().after(schedule.grace());
@@ -110,6 +110,7 @@ impl Scheduler {
                 progress.set_local_notice(None);
                 pace.done = None;
             }
+            awaits_switch = awaits_switch && self.follow_switch().await;
             let now: Duration = runtime.unix_time();
             let wanted: Option<Wanted> = archiver.as_ref().and_then(|it| it.state().wanted(runtime.now()));
             let is_due: bool = pace.done != Some(now.as_secs() / schedule.interval.as_secs());
@@ -129,6 +130,21 @@ impl Scheduler {
             if !is_unrecorded(&node.0.status().await, &members) {
                 self.take_turn(&node, (now.as_secs(), wanted), &mut pace, &mut memory).await;
             }
+        }
+    }
+
+    /// Asks for a backup once a store has applied its switch. Returns whether that is still to come.
+    async fn follow_switch(&self) -> bool {
+        let Some((archiver, node)) = self.backups.archiver.as_ref().zip(self.source.node()) else {
+            return false;
+        };
+        let status: Status = node.0.status().await;
+        match status.switch {
+            Some(switch) if switch <= status.applied_index => {
+                archiver.state().ask_for_backup_after(switch, self.backups.runtime.now());
+                false
+            }
+            switch => switch.is_some() || status.logs_commands,
         }
     }
 

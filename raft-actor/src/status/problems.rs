@@ -70,6 +70,7 @@ problems! {
     TablesAreUnlisted "tables_are_unlisted",
     TablesAreChanging "tables_are_changing",
     IndexHasDuplicates "index_has_duplicates",
+    CommandsAreLogged "commands_are_logged",
     MethodsAreMissing "methods_are_missing",
     FilesAreUnrepaired "files_are_unrepaired",
     FilesAreReplaced "files_are_replaced",

@@ -46,6 +46,10 @@ impl<const BUILD: u8> Store for Ledger<BUILD> {
         let hash = apply(tables.get(HASH, &0)?.unwrap_or(0), at, id);
         tables.insert(HASH, &0, &hash).map(|()| hash)
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 impl Queries for Ledger<0> {

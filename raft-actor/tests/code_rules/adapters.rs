@@ -42,6 +42,12 @@ const DEFAULTS: &[(&str, &str, &str)] = &[
      "only sessions pass a correction, to a `StoreMachine`"),
     ("Shards", "change_feed outbox_view named_outbox", "readers ask each shard"),
 
+    // Runs.
+    ("M Shards StoreMachine DurableMachine Observed", "execute_batch",
+     "sessions execute a run, and reach the store through its backend"),
+    ("apply::NewCommands single_entry::SingleEntry database::StoredBatch exchange::OneEntry \
+      histories::SingleEntry", "is_executed executed_entry answer", "their entries have commands"),
+
     // Old releases.
     ("Shards StoreMachine Standalone Observed MonitoredStateMachine", "decode_first_layout", NO_OLD_DATA),
     ("StoreMachine Standalone Observed", "encode_first_layout_output convert_first_layout_output",
@@ -56,7 +62,7 @@ const DEFAULTS: &[(&str, &str, &str)] = &[
     ("exchange::OneEntry histories::SingleEntry", "acknowledgement", NO_EVENTS),
     ("WithDeadline", "raise_counters start_from_backup REPLACES_START_FROM_BACKUP", NO_BACKUPS),
     ("MonitoredStateMachine", "raise_counters", NO_BACKUPS),
-    ("Observed MonitoredStateMachine", "INFO", "a `Simulation` has no skips, keys or deliveries"),
+    ("Observed", "INFO", "a `Simulation` has no skips, keys or deliveries"),
     ("state_machine::MonitoredCommands", "refuse", NO_SKIPS),
     ("Observed", "is_retryable", NO_KEYS),
     ("Observed", "CODEC", "a `Simulation` exports nothing"),
@@ -71,8 +77,8 @@ const NO_KEYS: &str = "a `Simulation` sends no idempotency keys";
 /// Files that adapt a trait to another one, that trait, and the hooks that other code uses instead.
 const BRIDGES: &[(&str, &str, &str)] = &[
     ("raft-actor/src/state_machine/batch.rs", "StateMachine", "OUTBOXES clone_for_snapshot"),
-    ("raft-storage-file/src/store/machine.rs", "Store", ""),
-    ("raft-storage-file/src/store/standalone.rs", "Store", "TABLES CACHE_BYTES"),
+    ("raft-storage-file/src/store/machine.rs", "Store", "is_refusal"),
+    ("raft-storage-file/src/store/standalone.rs", "Store", "TABLES CACHE_BYTES LOGS_ROWS is_refusal"),
 ];
 
 struct Adapter {

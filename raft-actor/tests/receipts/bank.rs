@@ -195,6 +195,10 @@ impl<const BUILD: u8> Store for Tables<BUILD> {
         account.fire();
         tables.insert(Self::ACCOUNTS, &0, &account)
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 impl<const BUILD: u8> StoreQueries for Tables<BUILD> {

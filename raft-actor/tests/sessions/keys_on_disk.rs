@@ -53,6 +53,10 @@ impl Store for Echo {
     fn erased_outputs(command: &String) -> Option<impl Fn(&String) -> bool> {
         (command == ERASE).then_some(|output: &String| output.starts_with(SECRET))
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 type State = Sessions<StoreMachine<Echo>>;

@@ -110,6 +110,10 @@ mod stored {
         fn apply(tables: &mut Transaction, at: Position, command: Command) -> StoreResult<Output> {
             command.apply(tables, at)
         }
+
+        fn is_refusal(_: &Self::Output) -> bool {
+            false
+        }
     }
 }
 

@@ -110,6 +110,10 @@ impl Store for Shop {
     fn raise_counters(tables: &mut Transaction, floor: u64) -> StoreResult<()> {
         tables.insert(FLOOR, &(), &floor)
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 impl StoreQueries for Shop {

@@ -79,6 +79,10 @@ impl Store for Orders {
         apply();
         Ok(())
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 async fn serve(form: &str, address: &str) -> ExitCode {

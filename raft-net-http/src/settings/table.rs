@@ -212,8 +212,8 @@ table! {
         "Forward writes from followers to the leader.";
     new("version_max", "0") => version_max: bounded(values, name, 0, u32::MAX),
         "The newest version of the application's commands that this node allows. While one node has a\n\
-         limit, the whole cluster keeps to it, and you can return to the previous program. 0 means no\n\
-         limit.";
+         limit, the whole cluster keeps to it, and you can return to the previous program. A store of\n\
+         release 0.2.0 also keeps logging commands. 0 means no limit.";
     new("apply_inline", "false") => apply_inline: values.flag(name),
         "Apply commands and run reads on the thread that sends heartbeats. This is faster if each of them\n\
          takes far less than a millisecond. Otherwise, the leader can lose its leadership.";
@@ -238,8 +238,9 @@ table! {
     new("log_cache_bytes_max", "8388608") => log_cache_bytes_max: values.number(name, 0),
         "Maximum size of the recent log entries in memory, in bytes.";
     new("command_bytes_max", "2097152") => command_bytes_max: values.number(name, 0),
-        "Maximum size of one command in the log, in bytes. At least 1. Above 60 MiB, all nodes need the\n\
-         same value, as long as a log contains such a command. A shared log stores none above 768 MiB.";
+        "Maximum size of one command in the log, in bytes. At least 1. With its changed rows, the entry\n\
+         of a store can have four times as much. Above 15 MiB, all nodes need the same value, as long as a\n\
+         log contains such an entry. A shared log stores no command above 768 MiB.";
     new("promotion_lag_max", "1000") => promotion_lag_max: values.number(name, 0),
         "A learner becomes a voter only if it is at most this many entries behind.";
     new("pending_writes_max", "65536") => pending_writes_max: values.number(name, 0),

@@ -275,10 +275,10 @@ mod tests {
     use super::FrameLimits;
 
     #[test]
-    fn the_largest_command_fits_into_a_frame() {
+    fn the_largest_entry_fits_into_a_frame() {
         let mut config = Config::default();
         assert_eq!(FrameLimits::bytes_beyond_default(&config), None);
-        config.command_bytes_max = 64 << 20;
+        config.command_bytes_max = 16 << 20;
         assert_eq!(FrameLimits::bytes_beyond_default(&config), Some(68 << 20));
     }
 }

@@ -47,12 +47,10 @@ impl Transaction<'_> {
         if digest(self.get_raw(&key)?.as_deref())? != digest(correction.old.as_deref())? {
             return Ok(Corrected::Changed);
         }
-        let written =
-            self.set_row(table.identity().0, &key, correction.new.as_deref().map(<[u8]>::to_vec));
+        let written = self.set_row(table.identity().0, &key, correction.new.as_deref().map(<[u8]>::to_vec));
         match written {
             Err(error) if error.is_duplicate() => Ok(Corrected::Duplicate),
             written => written.map(|_| Corrected::Done),
         }
     }
 }
-

@@ -112,7 +112,7 @@ impl Database {
             health,
             handles: Some(handles),
             capacities: Mutex::default(),
-members_version: 1.into(),
+            members_version: 1.into(),
             copied_bytes: 0.into(),
             leases: Leases::default(),
             chunks: chunks::Shared::default(),
@@ -127,7 +127,7 @@ members_version: 1.into(),
             health,
             handles: None,
             capacities: Mutex::default(),
-members_version: 1.into(),
+            members_version: 1.into(),
             copied_bytes: 0.into(),
             leases: Leases::default(),
             chunks: chunks::Shared::default(),
@@ -255,8 +255,8 @@ members_version: 1.into(),
         };
         Ok(self.access(&mut slot, |open| {
             if writes {
-self.store(pending.write(), records)?;
-}
+                self.store(pending.write(), records)?;
+            }
             let evictions = open.redb.cache_stats().evictions() - pending.evictions_at_start;
             (open.pending, open.has_changes) = (Some(pending), open.has_changes || writes);
             if evictions > EVICTED_PAGES_MAX { open.commit() } else { Ok(()) }

@@ -62,18 +62,23 @@ impl View<'_> {
 
     /// Returns the entries that a stored row may have. A fill stops at a row on which its function panics, so
     /// that row has none, and a command or a correction can mend it.
-    fn stored_entries(&self, indexes: &[&dyn AnyIndex], key: &[u8]) -> Result<Vec<Option<Entry>>, StoreError> {
+    fn stored_entries(
+        &self,
+        indexes: &[&dyn AnyIndex],
+        key: &[u8],
+    ) -> Result<Vec<Option<Entry>>, StoreError> {
         let (value, heads) = (self.get_raw(key)?, &self.catalog()?.indexes);
-        let is_filling = |index: &dyn AnyIndex| heads.get(index.info().name).is_some_and(|it| it.below.is_some());
+        let is_filling =
+            |index: &dyn AnyIndex| heads.get(index.info().name).is_some_and(|it| it.below.is_some());
         if self.is_plain() || value.is_none() || !indexes.iter().any(|index| is_filling(*index)) {
             return entries_of(indexes, key, value.as_deref());
         }
-        let entry = |&index: &&dyn AnyIndex| {
-            match catch_unwind(AssertUnwindSafe(|| entries_of(&[index], key, value.as_deref()))) {
-                Ok(entries) => entries.map(|mut it| it.pop().flatten()),
-                Err(_) if is_filling(index) => Ok(None),
-                Err(panic) => resume_unwind(panic),
-            }
+        let entry = |&index: &&dyn AnyIndex| match catch_unwind(AssertUnwindSafe(|| {
+            entries_of(&[index], key, value.as_deref())
+        })) {
+            Ok(entries) => entries.map(|mut it| it.pop().flatten()),
+            Err(_) if is_filling(index) => Ok(None),
+            Err(panic) => resume_unwind(panic),
         };
         indexes.iter().map(entry).collect()
     }
@@ -85,7 +90,7 @@ impl View<'_> {
         let name: String = String::take_from(&mut rest).unwrap_or_default();
         for index in self.schema.indexes().filter(|it| [it.info().name, it.info().table].contains(&&*name)) {
             let (info, head) = (index.info(), self.catalog()?.indexes.get(index.info().name));
-            let entry_of = |key: &[u8], value: Option<&[u8]>| {
+            let entry_of = |key: &[u8], value: Option<&[u8]>| -> Result<Option<Entry>, StoreError> {
                 let derived = catch_unwind(AssertUnwindSafe(|| entries_of(&[index], key, value)));
                 let panicked = format!("the function of the index `{}` has panicked for a row", info.name);
                 Ok(derived.map_err(|_| StoreError::new(panicked))??.pop().flatten())
@@ -140,8 +145,8 @@ impl Transaction<'_> {
                 && self.has_duplicate(new)?
             {
                 let name: &'static str = index.info().name;
-let message = format!("another row has the same key in the unique index `{name}`");
-return Err(StoreError::of(Cause::Duplicate { index: Some(name) }, message));
+                let message = format!("another row has the same key in the unique index `{name}`");
+                return Err(StoreError::of(Cause::Duplicate { index: Some(name) }, message));
             }
         }
         for (index, (old, new)) in changes() {

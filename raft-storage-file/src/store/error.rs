@@ -89,9 +89,12 @@ impl StoreError {
     }
 
     pub(super) fn undecodable(table: &str, cause: impl fmt::Display) -> StoreError {
-        StoreError::of(Cause::Undecodable, format!(
-            "cannot decode a row of the table `{table}`: {cause}; run a build whose types match the data"
-        ))
+        StoreError::of(
+            Cause::Undecodable,
+            format!(
+                "cannot decode a row of the table `{table}`: {cause}; run a build whose types match the data"
+            ),
+        )
     }
 }
 

@@ -73,9 +73,13 @@ impl<const NUMBER: usize> Store for Build<NUMBER> {
             tables.insert(OLD_ROWS, &id, &())?;
         }
         match person {
-            Some(person) => Ok(tables.try_insert(PEOPLE, &id, &person)?.is_ok()),
+            Some(person) => Ok(tables.insert(PEOPLE, &id, &person).is_ok()),
             None => tables.remove(PEOPLE, &id).map(|_| true),
         }
+    }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
     }
 }
 
@@ -95,7 +99,7 @@ fn write<const N: usize, T>(store: &mut Standalone<Build<N>>, change: impl Fn(&m
         output = Some(change(tables));
         Ok(Vec::new())
     });
-    written.and_then(|()| Ok(store.machine.commit()?)).unwrap();
+    written.and_then(|()| store.machine.sync()).unwrap();
     output.unwrap()
 }
 
@@ -331,6 +335,10 @@ impl Store for Events {
 
     fn apply(tables: &mut Transaction, _: Position, keys: Vec<Parts>) -> StoreResult<()> {
         keys.iter().try_for_each(|key| tables.insert(EVENTS, key, &key.4))
+    }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
     }
 }
 

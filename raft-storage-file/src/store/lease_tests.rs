@@ -23,6 +23,10 @@ impl Store for Texts {
     fn apply(_: &mut Transaction, _: Position, (): ()) -> StoreResult<()> {
         Ok(())
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 fn open() -> (StoreMachine<Texts>, Arc<SimulatedDisk>) {
@@ -74,7 +78,7 @@ fn a_scan_sees_the_rows_of_its_start_through_batches_flushes_and_failed_batches(
             match random.u8(..6) {
                 0 => machine.sync().unwrap(),
                 1 => {
-                    machine.commit().unwrap();
+                    machine.sync().unwrap();
                     let failed = machine.write(|tables| Err(format!("{:?}", tables.remove(ROWS, &7)).into()));
                     assert!(failed.is_err());
                     machine.roll_back().unwrap();

@@ -1,7 +1,10 @@
 //! Writes the rows of executed entries. It merges many entries, so a row that each of them changes costs one
 //! write, and adjacent keys share a cursor.
 
-use std::{ops::{Bound, Range}, sync::Arc};
+use std::{
+    ops::{Bound, Range},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use raft_actor::{StateMachineError, internal::execution::ChangedRows};
@@ -30,7 +33,8 @@ impl Transaction<'_> {
             }
         }
         // The sort is stable, so the newest change of each key comes first, and stays.
-        let mut rows: Vec<Changed<'_>> = rows.into_iter().rev().map(|(key, value)| (&keys[key], value)).collect();
+        let mut rows: Vec<Changed<'_>> =
+            rows.into_iter().rev().map(|(key, value)| (&keys[key], value)).collect();
         rows.sort_by_key(|(key, _)| *key);
         rows.dedup_by_key(|(key, _)| *key);
         if let Some((_, Some(capacities))) = rows.pop_if(|(key, _)| *key == CAPACITIES_KEY) {

@@ -14,7 +14,8 @@ use raft_actor::{
     entry::SnapshotMeta,
     internal::{
         AnswerInView, Backend, ChunkReader, ChunkStore, Corrected, KeyBackend, KeyRecords, MachineInfo,
-        ReadView, SharedMonitor, VisitChunk, build_of, execution::Executor, is_first_application, outside_command, position_in,
+        ReadView, SharedMonitor, VisitChunk, build_of, execution::Executor, is_first_application,
+        outside_command, position_in,
     },
     state_machine::{RecordChange, Records},
 };
@@ -31,7 +32,7 @@ use super::{
     opening::Place,
     queue_readers::QueueReaders,
     read_view::lend,
-    run::Uncommitted,
+    run::{Uncommitted, next_deadline},
     scrub::Scrub,
     size::Size,
     snapshot,
@@ -89,7 +90,7 @@ impl Latest {
     fn unusable(database: Arc<Database>, schema: Schema) -> Latest {
         Latest {
             view: View::current(&database, schema),
-is_switched: false,
+            is_switched: false,
             deadline: None,
             own_deadline: None,
             queues: QueueReaders::default(),
@@ -97,8 +98,12 @@ is_switched: false,
         }
     }
 
-    fn of<S: Store>(tables: &View<'_>, database: &Arc<Database>, is_switched: bool) -> Result<Latest, StoreError> {
-        let deadline: Option<ClusterTime> = if is_switched { None } else { tables.confirm(S::next_deadline(tables))? };
+    fn of<S: Store>(
+        tables: &View<'_>,
+        database: &Arc<Database>,
+        is_switched: bool,
+    ) -> Result<Latest, StoreError> {
+        let deadline: Option<ClusterTime> = if is_switched { None } else { next_deadline::<S>(tables)? };
         let own_deadline: Option<ClusterTime> = tables.catalog()?.next_step();
         let mut view: View<'static> = View::current(database, tables.schema);
         view.catalog = tables.catalog.clone();
@@ -147,7 +152,7 @@ impl<S: Store> StoreMachine<S> {
         let (unflushed_batches, needed_bytes, store) = (0, 0, PhantomData);
         let mut machine = StoreMachine {
             latest,
-uncommitted: Uncommitted::default(),
+            uncommitted: Uncommitted::default(),
             directory,
             monitor,
             unflushed_batches,
@@ -320,7 +325,7 @@ uncommitted: Uncommitted::default(),
             let records = change(&mut tables)?;
             database.end_batch(write, tables.change, &tables.capacities)?;
             database.set_members_version(tables.members_version);
-self.latest = Latest::of::<S>(&tables, &database, self.latest.is_switched)?;
+            self.latest = Latest::of::<S>(&tables, &database, self.latest.is_switched)?;
             self.monitor.note_catalog(tables.catalog()?);
             Ok(records)
         })?;
@@ -389,26 +394,26 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
                 (has_new_version, time) = (has_new_version || is_new_version, at.time);
                 if outside_command(|| tables.maintain(at))? || is_new_version {
                     // The deadline can depend on the room in the outbox, and on an index.
-                    deadline = outside_command(|| tables.confirm(S::next_deadline(tables)))?;
+                    deadline = outside_command(|| next_deadline::<S>(tables))?;
                 }
                 if deadline.is_some_and(|deadline| deadline <= at.time) {
                     deadline = outside_command(|| {
                         S::fire(tables, at)?;
-                        tables.confirm(S::next_deadline(tables))
+                        next_deadline::<S>(tables)
                     })?;
                 }
                 if let Some(command) = command {
                     let output = S::apply(tables, at, command)?;
                     // Before the reply, so that an error here fails the command that has caused it.
-                    deadline = tables.confirm(S::next_deadline(tables))?;
+                    deadline = next_deadline::<S>(tables)?;
                     batch.reply(output);
                 } else if let Some((outbox, number)) = batch.acknowledgement() {
                     tables.acknowledge_named(&outbox, number)?;
-                    deadline = tables.confirm(S::next_deadline(tables))?;
+                    deadline = next_deadline::<S>(tables)?;
                 } else {
                     batch.correct(&mut |correction| {
                         let corrected: Corrected = tables.correct(correction)?;
-                        deadline = tables.confirm(S::next_deadline(tables))?;
+                        deadline = next_deadline::<S>(tables)?;
                         if corrected == Corrected::Done {
                             correction.log(at.id.index);
                         }
@@ -419,9 +424,9 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
             let records = Vec::from_iter(batch.records());
             // The entry that raises the version has the old one, and the next entry may meet another build.
             if may_end_with_members {
-let version: u32 = version_in::<S>(&records)?;
+                let version: u32 = version_in::<S>(&records)?;
                 tables.view.members_version = version;
-has_new_version |= tables.enter_version(version);
+                has_new_version |= tables.enter_version(version);
                 own_deadline = tables.own_deadline(version, time)?;
             }
             Ok(records)

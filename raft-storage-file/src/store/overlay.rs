@@ -3,7 +3,7 @@
 //! The overlay is no part of the database, because reads commit its transaction, and a rewrite replaces it.
 
 mod scan;
-#[cfg(all(test, feature = "testkit"))]
+#[cfg(test)]
 mod tests;
 
 use std::{
@@ -130,7 +130,9 @@ impl Overlay {
         let Some((start, end)) = self.gap_at(key) else { return };
         let mut gaps = self.gaps();
         gaps.remove(&start);
-        gaps.extend([(start, key.to_vec()), (successor(key), end)].into_iter().filter(|(start, end)| start < end));
+        gaps.extend(
+            [(start, key.to_vec()), (successor(key), end)].into_iter().filter(|(start, end)| start < end),
+        );
     }
 }
 

@@ -46,7 +46,7 @@ pub(super) struct Rules {
 
 impl Rules {
     pub(super) fn of<S: Store>() -> Rules {
-        Rules { command: run_command::<S>, fire: S::fire, next_deadline: S::next_deadline }
+        Rules { command: run_command::<S>, fire: S::fire, next_deadline: next_deadline::<S> }
     }
 }
 
@@ -119,6 +119,13 @@ impl Running<'_, '_> {
     }
 }
 
+/// An index that is not ready has no deadline yet. Each step of its fill asks again.
+pub(super) fn next_deadline<S: Store>(tables: &View<'_>) -> StoreResult<Option<ClusterTime>> {
+    tables.confirm(
+        S::next_deadline(tables).or_else(|error| if error.is_temporary() { Ok(None) } else { Err(error) }),
+    )
+}
+
 /// Returns whether a command with this output keeps its changes.
 pub(super) fn keeps_changes<S: Store>(output: &S::Output) -> bool {
     !S::is_refusal(output) && !S::is_retryable(output)
@@ -144,7 +151,8 @@ fn run_command<S: Store>(
         let erases_own: bool = erases
             && !S::is_retryable(&output)
             && S::erased_outputs(&decode_command::<S>(encoded)?).is_some_and(|is_erased| is_erased(&output));
-        let (keeps, encoded) = (keeps_changes::<S>(&output), encoded_output(Encoding::MessagePack.encode(&output)));
+        let (keeps, encoded) =
+            (keeps_changes::<S>(&output), encoded_output(Encoding::MessagePack.encode(&output)));
         result = Some(Ok(Done { output: Box::new(output), encoded, erases, erases_own, rows: Vec::new() }));
         Ok(keeps)
     })?;
@@ -196,7 +204,9 @@ impl Runner for Running<'_, '_> {
             Task::Acknowledge(outbox, number) => {
                 self.built_in(at.id.index, room, |tables| tables.acknowledge_named(outbox, number))?
             }
-            Task::Correct(correction) => self.built_in(at.id.index, room, |tables| tables.correct(correction))?,
+            Task::Correct(correction) => {
+                self.built_in(at.id.index, room, |tables| tables.correct(correction))?
+            }
         })
     }
 

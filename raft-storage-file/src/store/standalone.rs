@@ -14,7 +14,11 @@ use raft_actor::{
     types::Term,
 };
 
-use super::{Store, StoreError, StoreMachine, StoreResult, Transaction, View, opening::Place, run::{Fault, Running, keeps_changes}};
+use super::{
+    Store, StoreError, StoreMachine, StoreResult, Transaction, View,
+    opening::Place,
+    run::{Fault, Running, keeps_changes, next_deadline},
+};
 use crate::testing::simulated_disk::SimulatedDisk;
 
 /// The store `S` on a disk in memory, for unit tests and for the [`simulation`](super::simulation). Needs the
@@ -94,7 +98,7 @@ impl<S: Store> Standalone<S> {
         self.run(at, |running| Ok(Ok(running.own(Work::Step, at)?.unwrap_or_default())))?;
         let mut has_fired: bool = false;
         self.run(at, |running| {
-            if running.tables.confirm(S::next_deadline(running.tables))?.is_none_or(|due| due > at.time) {
+            if next_deadline::<S>(running.tables)?.is_none_or(|due| due > at.time) {
                 return Ok(Ok(Vec::new()));
             }
             Ok(running.fire(at)?.inspect(|rows| has_fired = !rows.is_empty()))
@@ -188,8 +192,8 @@ impl<S: Store> StateMachine for Standalone<S> {
 
     fn next_deadline(&self) -> Option<ClusterTime> {
         let tables: View<'_> = self.view();
-        let deadlines = S::next_deadline(&tables).and_then(|own| Ok([own, tables.catalog()?.next_step()]));
-        tables.confirm(deadlines).unwrap_or_else(StoreError::raise).into_iter().flatten().min()
+        let deadlines = next_deadline::<S>(&tables).and_then(|own| Ok([own, tables.catalog()?.next_step()]));
+        deadlines.unwrap_or_else(StoreError::raise).into_iter().flatten().min()
     }
 
     fn fire(&mut self, at: Position) {

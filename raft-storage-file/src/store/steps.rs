@@ -132,12 +132,18 @@ impl Transaction<'_> {
     }
 
     /// Goes backwards, so that new rows with ascending keys can't prolong it.
-    fn fill(&mut self, name: &str, head: &mut IndexHead, rows: usize, bytes_max: usize) -> Result<(), StoreError> {
+    fn fill(
+        &mut self,
+        name: &str,
+        head: &mut IndexHead,
+        rows: usize,
+        bytes_max: usize,
+    ) -> Result<(), StoreError> {
         let index = self.schema.named(name).and_then(|it| it.as_index());
         let index =
             index.ok_or_else(|| StoreError::new(format!("`Store::TABLES` lacks the index `{name}`")))?;
         let (mut entries, mut last) = (Vec::new(), None);
-let mut bytes: usize = 0;
+        let mut bytes: usize = 0;
         for row in self.raw_scan(&row_key(&head.table, &()), head.below.as_deref())?.rev().take(rows) {
             let (key, value) = row?;
             entries.append(&mut entries_of(&[index], &key, Some(&value))?);
@@ -153,8 +159,15 @@ let mut bytes: usize = 0;
         Ok(())
     }
 
-    fn empty(&mut self, name: &str, dropped: &mut Dropped, count: usize, bytes_max: usize) -> Result<(), StoreError> {
-        let (start, mut keys, mut bytes): (Vec<u8>, Vec<Vec<u8>>, usize) = (row_key(name, &()), Vec::new(), 0);
+    fn empty(
+        &mut self,
+        name: &str,
+        dropped: &mut Dropped,
+        count: usize,
+        bytes_max: usize,
+    ) -> Result<(), StoreError> {
+        let (start, mut keys, mut bytes): (Vec<u8>, Vec<Vec<u8>>, usize) =
+            (row_key(name, &()), Vec::new(), 0);
         for row in self.raw_scan(&start, Some(&after(start.clone())))?.take(count) {
             let (key, _) = row?;
             bytes += key.len() + ROW_OVERHEAD;

@@ -133,7 +133,7 @@ impl<'a> View<'a> {
             health: database.health.clone(),
             schema,
             capacities: database.capacities(),
-members_version: database.members_version(),
+            members_version: database.members_version(),
             catalog: OnceLock::new(),
             error: OnceLock::new(),
         }
@@ -284,7 +284,7 @@ impl<'a> Transaction<'a> {
         let refused = |cause: &dyn fmt::Display| {
             StoreError::new(format!("cannot read back a new value of the table `{}`: {cause}", table.name))
         };
-        // An unreadable row would break every snapshot, and possibly every start. 
+        // An unreadable row would break every snapshot, and possibly every start.
         let read = Encoding::decode_row_value::<V>(&encoded);
         let read =
             self.noted(read.map_err(|it| refused(&format_args!("{it}; correct its serde attributes"))))?;
@@ -323,11 +323,19 @@ impl<'a> Transaction<'a> {
     }
 
     fn on(view: View<'a>) -> Transaction<'a> {
-        Transaction { view, change: Change::default(), compares_rows: true, started_version: 0, limit: (0, 0) }
+        Transaction {
+            view,
+            change: Change::default(),
+            compares_rows: true,
+            started_version: 0,
+            limit: (0, 0),
+        }
     }
 
     pub(super) fn overlay(&mut self) -> &mut Overlay {
-        let Source::Run(_, overlay) = &mut self.view.source else { unreachable!("only a run has an overlay") };
+        let Source::Run(_, overlay) = &mut self.view.source else {
+            unreachable!("only a run has an overlay")
+        };
         overlay
     }
 
@@ -348,7 +356,9 @@ impl<'a> Transaction<'a> {
         &mut self,
         write: impl FnOnce(&mut redb::Table<'a, Raw, Raw>, &mut Change) -> Result<T, redb::Error>,
     ) -> Result<T, StoreError> {
-        let Source::Write(rows) = &mut self.view.source else { unreachable!("`new` opens the rows for writing") };
+        let Source::Write(rows) = &mut self.view.source else {
+            unreachable!("`new` opens the rows for writing")
+        };
         let written = self.view.health.guard(|| write(rows, &mut self.change));
         self.noted(written)
     }

@@ -28,7 +28,10 @@ use std::{
 use bytes::Bytes;
 use raft_actor::{
     entry::Entry,
-    internal::read_receipt,
+    internal::{
+        execution::{Executed, is_switched},
+        read_receipt,
+    },
     storage::StorageError,
     types::{HardState, LogId, LogIndex},
 };
@@ -393,8 +396,15 @@ fn check_skippable(disk: &dyn Disk, found: &DataFolder, index: LogIndex) -> Resu
     Ok(())
 }
 
-/// Fails if `entry` is a receipt that is at `index`, or that has a result for the entry there.
+/// Fails if `entry` is a receipt that is at `index`, or that has a result for the entry there. Also if it
+/// shows that a store logs rows, because they rest on all earlier entries.
 fn check_receipt(entry: &Entry, index: LogIndex) -> Result<(), StorageError> {
+    if entry.id.index >= index && (is_switched(entry) || Executed::of(entry).is_some()) {
+        return refuse(format!(
+            "the store logs rows, and those in later entries rest on entry {index}; start a build that can \
+             apply it, and correct the rows with `raftctl table`"
+        ));
+    }
     match read_receipt(entry) {
         Some(_) if entry.id.index == index => {
             refuse(format!("entry {} is a receipt, so it is not a command", entry.id))

@@ -106,6 +106,10 @@ fn a_hold_keeps_a_row_that_an_operator_has_added_ahead_of_the_sequence() {
             tables.insert(BOOKINGS, &1, &Row { booking, expires: None })?;
             <Rooms as store::Store>::apply(tables, at, command)
         }
+
+        fn is_refusal(_: &Self::Output) -> bool {
+            false
+        }
     }
 
     let mut store = Standalone::<Added>::new();

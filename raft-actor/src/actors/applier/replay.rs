@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::{
     AnyMachine,
     read_back::with_read_back,
+    rerun::rerun,
     results::Results,
     skips::Skips,
     turn::{Mode, Turn},
@@ -23,7 +24,8 @@ use crate::{
     membership::{Membership, decision::Verdict},
     receipt::{Recorder, results_in},
     state_machine::{
-        Encoding, Records, StateMachineError, guarded, position_in, position_record, take_failed_outside,
+        Backend, Encoding, Records, StateMachineError, guarded, position_in, position_record,
+        take_failed_outside,
     },
     types::{LogId, LogIndex, Term},
 };
@@ -36,6 +38,8 @@ pub struct Replayer {
     results: Results,
     receipts: Receipts,
     executes: bool,
+    /// See [`Replayer::run_again`].
+    runs_again: bool,
 }
 
 /// What the log says about the first application of its entries.
@@ -61,8 +65,8 @@ pub struct Replayed<'a> {
     pub command: &'a [u8],
     /// The output of the whole state machine, in MessagePack. `None` if the cluster has skipped the command.
     pub output: Option<Result<Bytes, StateMachineError>>,
-    /// Set after the switch, and then replaces `output`. A tick has no command.
-    pub executed: Option<Executed<'a>>,
+    /// After the switch, the bytes of the [`Executed`] entry, which replace `output`. `fire` has no command.
+    pub executed: Option<Bytes>,
 }
 
 /// Why a [`Replayer`] can't continue.
@@ -84,6 +88,7 @@ impl Replayer {
         let results = Results::new(machine.machine_type().recorder());
         Ok(Replayer {
             executes: machine.executes(),
+            runs_again: false,
             machine,
             contained,
             skips,
@@ -118,6 +123,11 @@ impl Replayer {
     /// Makes an entry fail if another build has recorded another result for it.
     pub fn check_results(&mut self) {
         self.results.halts = true;
+    }
+
+    /// Makes this build run the commands of executed entries, and write its own rows instead of the logged ones.
+    pub fn run_again(&mut self) {
+        self.runs_again = true;
     }
 
     /// Notes the receipts among the next entries, or among those that follow the searched ones.
@@ -183,24 +193,43 @@ impl Replayer {
     ) -> Result<(), ReplayFailure<'a>> {
         let (plain, executed) = self.split_at_switch(entries);
         self.apply_plain(plain, version, report)?;
-        if executed.is_empty() {
-            return Ok(());
-        }
-        self.apply_batch(executed, 0)?;
-        self.machine.clear_outputs();
-        let part = self.machine.machine_type().application_part;
-        for (id, entry) in executed.iter().filter_map(|it| Some((it.id, Executed::of(it)?))) {
-            let command: Option<&[u8]> = part(entry.request).filter(|it| !it.is_empty());
-            if command.is_some() || entry.work == Work::Fire {
-                report(Replayed {
-                    id,
-                    command: command.unwrap_or_default(),
-                    output: None,
-                    executed: Some(entry),
-                });
+        for entries in executed.chunks(if self.runs_again { 1 } else { usize::MAX }) {
+            let own: Option<[Entry; 1]> = self.own_entry(&entries[0], version)?.map(|it| [it]);
+            let applied: &[Entry] = own.as_ref().map_or(entries, |it| it);
+            self.apply_batch(applied, version).map_err(|ReplayFailure { id, reason, differs, .. }| {
+                ReplayFailure { id, command: None, reason, differs }
+            })?;
+            self.machine.clear_outputs();
+            for (logged, Entry { id, payload, .. }) in entries.iter().zip(applied) {
+                if let (Some(entry), Payload::Command(bytes)) = (Executed::of(logged), payload)
+                    && let Some(command) =
+                        self.command_in(entry).or((entry.work == Work::Fire).then_some(&[]))
+                {
+                    report(Replayed { id: *id, command, output: None, executed: Some(bytes.clone()) });
+                }
             }
         }
         Ok(())
+    }
+
+    /// Returns the command or the correction that has run.
+    fn command_in<'a>(&self, entry: Executed<'a>) -> Option<&'a [u8]> {
+        (self.machine.machine_type().application_part)(entry.request).filter(|it| !it.is_empty())
+    }
+
+    /// Returns the entry that this build would have logged, if it must run the command again.
+    fn own_entry<'a>(&mut self, entry: &'a Entry, version: u32) -> Result<Option<Entry>, ReplayFailure<'a>> {
+        let Some(logged) = Executed::of(entry).filter(|_| self.runs_again) else { return Ok(None) };
+        let is_correction: bool = (self.machine.machine_type().is_correction)(logged.request);
+        let command: Option<&[u8]> = self.command_in(logged).filter(|_| !is_correction);
+        let version: u32 = version.max(self.contained.membership.version());
+        let store = self.machine.backend().and_then(Backend::executor).expect("the store has switched");
+        match rerun(store, (entry, logged), command, version) {
+            Ok(own) => Ok(Some(Entry { payload: Payload::Command(own), ..entry.clone() })),
+            Err(error) => {
+                Err(ReplayFailure { id: entry.id, command, reason: error.to_string(), differs: false })
+            }
+        }
     }
 
     fn apply_plain<'a>(

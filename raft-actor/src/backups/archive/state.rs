@@ -190,6 +190,12 @@ impl State {
         self.wanted = Some((wanted, now.after(TURN * self.rank)));
     }
 
+    /// From a backup after the switch of a store on, any build can replay the archive.
+    pub(crate) fn ask_for_backup_after(&mut self, switch: LogIndex, now: Time) {
+        let (wanted, _) = self.wanted.get_or_insert((Wanted::default(), now.after(TURN * self.rank)));
+        wanted.index = wanted.index.max(switch);
+    }
+
     pub(crate) fn wanted(&self, now: Time) -> Option<Wanted> {
         self.wanted.filter(|(_, due)| *due <= now).map(|(wanted, _)| wanted)
     }

@@ -628,6 +628,8 @@ impl Protocol {
             raises_counters: self.waits_for_skip(),
             was_failed_command_applied: self.open_failure().is_some_and(|it| self.was_applied(it.entry)),
             needs_snapshots: self.needs_snapshots(),
+            logs_commands: self.executes && !self.runs_requests(),
+            switch: self.log.switch(),
             ..Status::default()
         }
     }

@@ -111,7 +111,10 @@ pub(super) fn evidence() -> Evidence {
     set("election_timeout election_in disk_stalled_for apply_stalled_for", time.clone());
     set("stalled_peers unreachable spares vacant_nodes", json!([2]));
     set("is_stopping is_behind is_housekeeping is_log_full snapshot_lacks_space is_drill", json!(true));
-    set("needs_snapshots lacks_room_for_keys lacks_room_for_user_keys has_overdue_deadlines", json!(true));
+    set(
+        "logs_commands needs_snapshots lacks_room_for_keys lacks_room_for_user_keys has_overdue_deadlines",
+        json!(true),
+    );
     set("is_fire_slow is_disk_replaced self_repair was_failed_command_applied raises_counters", json!(true));
     let texts = "storage_warning snapshot_error digest_error refusal repair_waits replication_error \
                  recent_apply_failure store_problem failure overload slow_read";

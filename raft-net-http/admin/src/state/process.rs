@@ -162,9 +162,15 @@ impl Process {
         }
         if evidence.groups.values().any(|it| it.is_fire_slow) {
             let message = "The application's `fire` is slow, and delays reads and writes. Let each call \
-                           handle a bounded number of deadlines, and stop at a full outbox. Change `fire` \
-                           only behind `at.version`.";
+                           handle a bounded number of deadlines, and stop at a full outbox. Unless the state \
+                           is a store, change `fire` only behind `at.version`.";
             evidence.notices.insert(ProblemKind::FireIsSlow.name().to_owned(), message.to_owned());
+        }
+        if evidence.groups.values().any(|it| it.logs_commands && it.role == Role::Leader) {
+            let message = "The store still logs commands, so `apply` must be deterministic, and a refusal \
+                           keeps its writes. It switches to rows once all members run this release without \
+                           `version_max`.";
+            evidence.notices.insert(ProblemKind::CommandsAreLogged.name().to_owned(), message.to_owned());
         }
         // The counts of the replicas differ, so each of them would add a line.
         if let Some(own) =

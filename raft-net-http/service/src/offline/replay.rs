@@ -426,7 +426,7 @@ impl Replay<'_> {
         &mut self,
         group: Option<GroupId>,
         time: Option<&[u8]>,
-        Replayed { id, command, output }: Replayed<'_>,
+        Replayed { id, command, output, .. }: Replayed<'_>,
     ) -> Result<()> {
         let (name, output) = match output {
             None => ("skipped", pack(&true)),

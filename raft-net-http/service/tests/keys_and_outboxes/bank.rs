@@ -106,6 +106,10 @@ impl Store for StoredBank {
     fn is_retryable(output: &String) -> bool {
         output == LATER
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 /// The handles have the same methods, but no common trait.

@@ -111,4 +111,8 @@ impl Store for StoredTill {
     fn erased_outputs(command: &Command) -> Option<impl Fn(&Total) -> bool> {
         erased(command)
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }

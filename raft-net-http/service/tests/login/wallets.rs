@@ -120,6 +120,10 @@ impl Store for StoredWallets {
         let cents = tables.get(CENTS, &key)?.unwrap_or(0) + request.cents;
         tables.insert(CENTS, &key, &cents).map(|()| cents)
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 impl StoreQueries for StoredWallets {

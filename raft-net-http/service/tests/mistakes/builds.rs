@@ -160,6 +160,10 @@ impl<const CAPACITY: u64> Store for Stored<CAPACITY> {
     fn apply(tables: &mut Transaction, at: Position, (): ()) -> StoreResult<bool> {
         Ok(tables.enqueue(Self::CHARGES, at, &())?.is_ok())
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -34,6 +34,10 @@ impl<const LISTS_OUTBOX: bool> Store for Bank<LISTS_OUTBOX> {
     fn apply(_: &mut Transaction, _: Position, (): ()) -> StoreResult<()> {
         Ok(())
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 #[tokio::test]

@@ -33,6 +33,10 @@ impl Store for Rack {
     fn apply(_: &mut Transaction, _: Position, (): ()) -> StoreResult<()> {
         Ok(())
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 fn wide_key(random: &mut fastrand::Rng) -> Wide {
@@ -234,6 +238,10 @@ impl<const IS_OLD: bool> Store for Notes<IS_OLD> {
 
     fn apply(_: &mut Transaction, _: Position, (): ()) -> StoreResult<()> {
         Ok(())
+    }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
     }
 }
 

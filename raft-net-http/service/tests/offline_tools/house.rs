@@ -358,4 +358,8 @@ impl<const HAS_BUG: bool> Store for Disk<HAS_BUG> {
         }
         Ok(())
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }

@@ -338,6 +338,10 @@ impl<const VERSION: u32, const IS_LISTED: bool> store::Store for Notes<VERSION, 
         }
         Ok(at.version)
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 #[tokio::test]
@@ -367,6 +371,10 @@ impl<const SINCE: u32> store::Store for Indexed<SINCE> {
 
     fn apply(_: &mut store::Transaction, at: raft_service::Position, _: u64) -> store::StoreResult<u32> {
         Ok(at.version)
+    }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
     }
 }
 

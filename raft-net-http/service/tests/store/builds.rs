@@ -34,6 +34,10 @@ impl<N: PartialEq + Serialize + DeserializeOwned + TryFrom<u64> + 'static> Store
         let value = (N::try_from(number).ok().unwrap(), "x".repeat(500_000));
         tables.insert(Table::<u32, (N, String)>::new("numbers"), &key, &value)
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 async fn warning<S: Store>(raft: &StoreService<S>) -> String {

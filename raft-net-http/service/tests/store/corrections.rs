@@ -57,7 +57,7 @@ impl<const VERSION: u32> Store for Club<VERSION> {
     fn apply(tables: &mut Transaction, _: Position, end: u64) -> StoreResult<()> {
         for id in 0..end {
             let user = User { email: format!("{id}@example.org"), edits: 0, tags: (0..6).collect() };
-            tables.try_insert(USERS, &id, &user)?.unwrap();
+            tables.insert(USERS, &id, &user)?;
         }
         Ok(())
     }
@@ -65,6 +65,10 @@ impl<const VERSION: u32> Store for Club<VERSION> {
     fn next_deadline(tables: &View) -> StoreResult<Option<ClusterTime>> {
         assert!(tables.get(USERS, &0)?.is_none_or(|user| user.email != "bug"), "the deadline has a bug");
         Ok(None)
+    }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
     }
 }
 

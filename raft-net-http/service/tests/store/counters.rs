@@ -44,6 +44,10 @@ impl<const HAS_OUTBOXES: bool> Store for Counters<HAS_OUTBOXES> {
         }
         Ok(count)
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 impl<const HAS_OUTBOXES: bool> StoreQueries for Counters<HAS_OUTBOXES> {

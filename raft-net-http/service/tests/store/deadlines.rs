@@ -56,6 +56,10 @@ impl Store for Subscriptions {
         }
         Ok(())
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 #[test]
@@ -113,6 +117,10 @@ impl Store for Stuck {
     fn fire(_: &mut Transaction, _: Position) -> StoreResult<()> {
         std::thread::sleep(Duration::from_millis(300));
         Ok(())
+    }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
     }
 }
 

@@ -51,6 +51,10 @@ impl Store for Orders {
     fn apply(tables: &mut Transaction, _: Position, (id, order): Self::Command) -> StoreResult<()> {
         put_order(tables, id, order)
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 fn random_order(chance: &mut Chance) -> (OrderId, Option<Order>) {
@@ -108,6 +112,10 @@ fn an_error_undoes_only_its_own_command() {
             tables.insert(ITEMS, "apple", &super::Item { count: at.id.index.0, ..Default::default() })?;
             let _ignored = fails.then(|| tables.get(ORDERS, &OrderId(1)));
             Ok(())
+        }
+
+        fn is_refusal(_: &Self::Output) -> bool {
+            false
         }
     }
     let mut store = Standalone::<Careless>::new();
@@ -174,6 +182,10 @@ impl<const VERSION: u32, const WAITS: bool> Store for Build<VERSION, WAITS> {
             Some(order) => tables.insert(ORDERS, &id, &order),
             None => tables.remove(ORDERS, &id).map(drop),
         }
+    }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
     }
 }
 

@@ -35,13 +35,17 @@ impl<const VERSION: u32> Store for Build<VERSION> {
     fn apply(tables: &mut Transaction, at: Position, number: u64) -> StoreResult<bool> {
         let id: u64 = tables.next_id(IDS)?;
         for key in 0..if id == 1 { 3000 } else { 0 } {
-            tables.try_insert(VALUES, &key, &key)?.expect("the values differ");
+            tables.create(VALUES, &key, &key)?;
         }
         tables.remove(VALUES, &number)?;
         // Only a ready index sees all duplicates.
         let is_checked: bool = at.version >= 2 && tables.index(UNIQUE)?.is_ok();
         let value: u64 = if is_checked { number * 7 % 3000 } else { 3000 + id };
-        Ok(tables.try_insert(VALUES, &(number + 1), &value)?.is_ok())
+        Ok(tables.insert(VALUES, &(number + 1), &value).is_ok())
+    }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
     }
 }
 

@@ -21,6 +21,10 @@ impl<K: Key + Default + 'static, const IS_LISTED: bool> Store for Notes<K, IS_LI
         let (table, key) = (Table::<K, u8>::new("notes"), K::default());
         if inserts { tables.insert(table, &key, &7) } else { tables.remove(table, &key).map(drop) }
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 #[derive(Default)]

@@ -48,6 +48,10 @@ impl<const CAPACITY: u64> Store for Queues<CAPACITY> {
         }
         Ok((number, tables.room(Self::OUTBOX)?))
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 fn at(index: u64, version: u32) -> Position {
@@ -120,6 +124,10 @@ impl Store for Texts {
         tables.acknowledge(outbox, u64::MAX)?;
         tables.enqueue(outbox, at, &String::new()).map(|number| _ = number.unwrap())
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 #[test]
@@ -157,6 +165,10 @@ fn a_second_constant_still_changes_the_capacity_in_a_new_version() {
             let outbox = if at.version >= 2 { Queues::<9>::OUTBOX } else { Queues::<2>::OUTBOX };
             let room = tables.room(outbox)?;
             tables.enqueue(outbox, at, &0).map(|_| room)
+        }
+
+        fn is_refusal(_: &Self::Output) -> bool {
+            false
         }
     }
     let mut store = Standalone::<Chooses>::new();
@@ -208,6 +220,10 @@ impl<const CAPACITY: u64> Store for Second<CAPACITY> {
     const VERSION: u32 = 2;
     fn apply(tables: &mut Transaction, at: Position, command: Command) -> StoreResult<Self::Output> {
         Queues::<CAPACITY>::apply(tables, at, command)
+    }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
     }
 }
 

@@ -26,6 +26,10 @@ impl Store for Values {
     fn apply(tables: &mut Transaction, _: Position, value: u32) -> StoreResult<()> {
         (0..ROWS).try_for_each(|key| tables.insert(VALUES, &key, &value))
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 static PAUSE_OF_QUERY: Mutex<Option<Pause>> = Mutex::new(None);

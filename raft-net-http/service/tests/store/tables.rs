@@ -139,6 +139,10 @@ impl Store for NewShop {
         let item = NewItem { label: Some(label).filter(|it| !it.is_empty()), ..item };
         tables.insert(NEW_ITEMS, &name, &item).map(|()| item.count)
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 #[tokio::test]
@@ -185,6 +189,10 @@ impl Store for WithoutDefault {
     fn apply(tables: &mut Transaction, _: Position, text: String) -> StoreResult<()> {
         tables.insert(TEXT, &(), &WithoutDefault { text })
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 #[tokio::test]
@@ -215,6 +223,10 @@ impl Store for Owned {
 
     fn apply(tables: &mut Transaction, _: Position, owner: u8) -> StoreResult<()> {
         tables.insert(OWNED, &(), &Owned { owner })
+    }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
     }
 }
 

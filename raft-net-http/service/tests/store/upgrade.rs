@@ -52,6 +52,10 @@ impl Store for Version2 {
         }
         tables.insert(NEW_ITEMS, name, &item).map(|()| item.count)
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

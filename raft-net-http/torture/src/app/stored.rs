@@ -34,7 +34,7 @@ impl Store for Stored {
         match command {
             Command::Increment { key } => {
                 let count = tables.get(COUNTS, &key)?.unwrap_or(0) + 1;
-                tables.try_insert(COUNTS, &key, &count)?.expect("the key is a part of the index");
+                tables.insert(COUNTS, &key, &count)?;
                 tables.insert(REMINDERS, &(at.time.after(REMIND_AFTER), (key.clone(), count)), &())?;
                 tables.publish(FEED, at, &Change::Incremented(Incremented { key, count }))?;
                 return Ok(Value::from(count));
@@ -78,6 +78,10 @@ impl Store for Stored {
             }
             tables.remove(REMINDERS, &(due, (key, count)))?;
         }
+    }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
     }
 }
 

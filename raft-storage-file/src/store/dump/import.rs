@@ -121,7 +121,8 @@ impl Importer {
 fn take_steps(dump: Dump, database: &Database, step_rows: usize) -> Result<bool> {
     let mut has_more: bool = false;
     let steps = |tables: &mut Transaction<'_>| {
-        (0..BATCH_ROWS.div_ceil(step_rows)).try_for_each(|_| tables.step(ClusterTime(0), step_rows, usize::MAX))?;
+        (0..BATCH_ROWS.div_ceil(step_rows))
+            .try_for_each(|_| tables.step(ClusterTime(0), step_rows, usize::MAX))?;
         let catalog = tables.catalog()?;
         has_more = catalog.next_step().is_some();
         for (name, head) in catalog.indexes.iter().filter(|(_, head)| !has_more && head.duplicates > 0) {

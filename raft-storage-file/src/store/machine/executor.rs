@@ -29,7 +29,8 @@ impl<S: Store> StoreMachine<S> {
         let Uncommitted { overlay, capacities, own_work } = &mut self.uncommitted;
         overlay.progress = setup.progress.clone();
         database.read_in_batch(&mut |write| {
-            let mut tables = Transaction::in_run(write, database, Schema(S::TABLES), std::mem::take(overlay))?;
+            let mut tables =
+                Transaction::in_run(write, database, Schema(S::TABLES), std::mem::take(overlay))?;
             capacities.take().into_iter().for_each(|it| tables.view.capacities = it);
             let (rules, entry_bytes_max) = (Rules::of::<S>(), setup.entry_bytes_max);
             // An error of the batch would also undo the applied entries before it.

@@ -111,7 +111,7 @@ impl<'a> Merged<'a> {
     }
 
     fn next_key(&mut self, is_forward: bool) -> Result<Option<Slot>, redb::Error> {
-        #[cfg(all(test, feature = "testkit"))]
+        #[cfg(test)]
         super::tests::count_read();
         if let Some(open) = self.open.as_mut().filter(|open| open.is_forward == is_forward) {
             return open.next();
@@ -119,7 +119,8 @@ impl<'a> Merged<'a> {
         if self.end.as_ref().is_some_and(|end| *end <= self.start) {
             return Ok(None);
         }
-        let bounds: Bounds<'_> = (Bound::Included(&self.start), self.end.as_deref().map_or(Bound::Unbounded, Bound::Excluded));
+        let bounds: Bounds<'_> =
+            (Bound::Included(&self.start), self.end.as_deref().map_or(Bound::Unbounded, Bound::Excluded));
         let (stored, changed) = (self.rows.between(bounds)?, self.overlay.items.range::<[u8], _>(bounds));
         self.open.insert(Open { is_forward, stored, next_stored: None, changed, next_changed: None }).next()
     }

@@ -4,7 +4,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use raft_actor::{ClusterTime, LogIndex, Position, internal::execution::{HEADER_BYTES_MAX, Work}};
+use raft_actor::{
+    ClusterTime, LogIndex, Position,
+    internal::execution::{HEADER_BYTES_MAX, Work},
+};
 
 use super::{Fault, Running, describe};
 use crate::store::{
@@ -49,7 +52,8 @@ impl OwnWork {
     }
 
     pub(super) fn problem(&self) -> Option<String> {
-        let failure: Option<&Failure> = [&self.next_deadline, &self.fire, &self.step].into_iter().flatten().next();
+        let failure: Option<&Failure> =
+            [&self.next_deadline, &self.fire, &self.step].into_iter().flatten().next();
         failure.map(|it| it.description.clone()).or_else(|| self.duplicates.clone())
     }
 }
@@ -67,7 +71,9 @@ impl Running<'_, '_> {
                 })?;
                 note(step, "a step of a fill or a drop", &mut self.own_work.step, at.time)
             }
-            Work::Fire if is_due(self.next_fire(at.time)?) => note(self.fire(at)?, "`fire`", &mut self.own_work.fire, at.time),
+            Work::Fire if is_due(self.next_fire(at.time)?) => {
+                note(self.fire(at)?, "`fire`", &mut self.own_work.fire, at.time)
+            }
             _ => Vec::new(),
         };
         Ok(Some(rows).filter(|rows| !rows.is_empty()))
@@ -131,7 +137,12 @@ impl Running<'_, '_> {
 }
 
 /// Returns the rows of a tick, and remembers whether it has failed.
-fn note(result: Result<Vec<u8>, Fault>, what: &str, failure: &mut Option<Failure>, now: ClusterTime) -> Vec<u8> {
+fn note(
+    result: Result<Vec<u8>, Fault>,
+    what: &str,
+    failure: &mut Option<Failure>,
+    now: ClusterTime,
+) -> Vec<u8> {
     *failure = None;
     result.unwrap_or_else(|fault| {
         *failure = Some(Failure::of(what, fault, now));

@@ -76,4 +76,8 @@ impl Store for Both {
     fn raise_counters(tables: &mut Transaction, floor: u64) -> StoreResult<()> {
         ByHand::raise_counters(tables, floor)
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }

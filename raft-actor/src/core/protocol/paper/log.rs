@@ -139,6 +139,12 @@ impl Log {
         self.membership_at(index).is_first_layout()
     }
 
+    /// Returns the index of the [switch](super::switch), unless it is compacted.
+    pub(super) fn switch(&self) -> Option<LogIndex> {
+        let (id, _) = self.memberships.iter().find(|(_, members)| members.logs_rows())?;
+        (!self.base.1.logs_rows()).then_some(id.index)
+    }
+
     /// Returns the newest membership at or before `index`.
     pub(super) fn membership_at(&self, index: LogIndex) -> &Membership {
         &self.memberships.iter().rfind(|(id, _)| id.index <= index).unwrap_or(&self.base).1

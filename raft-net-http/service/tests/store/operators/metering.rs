@@ -96,11 +96,15 @@ impl<const VERSION: u32> Store for Meter<VERSION> {
             }
             Command::Register(first, count, difference) => {
                 for id in first..first + count {
-                    tables.try_insert(USERS, &id, &format!("{:04}@example.org", id - difference))?.unwrap();
+                    tables.insert(USERS, &id, &format!("{:04}@example.org", id - difference))?;
                 }
             }
         }
         Ok(())
+    }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
     }
 }
 

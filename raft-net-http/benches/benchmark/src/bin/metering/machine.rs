@@ -49,6 +49,10 @@ impl Store for Metering {
         let Command::Erase { tenant } = command else { return None };
         Some(move |output: &Output| output.as_ref().is_some_and(|it| it.tenant == *tenant && it.events > 0))
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 impl StoreQueries for Metering {

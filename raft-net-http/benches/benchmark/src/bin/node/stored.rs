@@ -21,6 +21,10 @@ impl Store for Map {
         assert!(!rows.is_empty(), "the benchmark `panic` needs a command that fails");
         rows.iter().try_for_each(|(key, value)| tables.insert(MAP, key, value))
     }
+
+    fn is_refusal(_: &Self::Output) -> bool {
+        false
+    }
 }
 
 routes!(StoreService<Map>, |tables: &View, key| tables.get(MAP, key).expect("the database works"));
