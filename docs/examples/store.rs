@@ -16,7 +16,7 @@ impl Store for Map {
         tables.insert(MAP, &key, &value)
     }
 
-    fn is_refusal(_: &Self::Output) -> bool {
+    fn is_refusal((): &()) -> bool {
         false
     }
 }

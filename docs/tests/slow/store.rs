@@ -50,10 +50,10 @@ mod as_root {
 
         fn apply(tables: &mut Transaction, _: Position, text: String) -> StoreResult<u64> {
             let last = tables.range(TEXTS, ..)?.next_back().transpose()?.map_or(0, |row| row.0);
-            tables.insert(TEXTS, &(last + 1), &Text(text)).map(|()| last + 1)
+            tables.create(TEXTS, &(last + 1), &Text(text)).map(|()| last + 1)
         }
 
-        fn is_refusal(_: &Self::Output) -> bool {
+        fn is_refusal(_: &u64) -> bool {
             false
         }
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use raft_service::{
     ClusterTime, Error, Position,
     store::{
-        self, AnyTable, Cursor, FeedTable, Index, NotReady, OutboxTable, Sequence, Store, StoreResult, Table,
+        self, AnyTable, Cursor, FeedTable, Index, OutboxTable, Sequence, Store, StoreResult, Table,
         Transaction, View,
     },
 };
@@ -78,8 +78,6 @@ pub(crate) enum Command {
 pub(crate) enum Refusal {
     Taken,
     NotFound,
-    TryLater,
-    NotReady,
 }
 
 /// The booking that a command has created, paid or cancelled.
@@ -123,9 +121,10 @@ impl Store for Rooms {
     const VERSION: u32 = 3;
 
     fn apply(tables: &mut Transaction, at: Position, command: Command) -> StoreResult<Output> {
+        if at.version < 2 {
+            require_indexes(tables)?;
+        }
         match command {
-            // A downgrade is still possible, and needs the old tables to match the rows.
-            _ if at.version < 2 => Ok(Err(Refusal::NotReady)),
             Command::Hold { customer, wanted } => hold(tables, at, customer, wanted),
             Command::Pay { customer, id } => match own_row(tables, at, &customer, id)? {
                 Some(row) => pay(tables, at, id, row),
@@ -138,43 +137,41 @@ impl Store for Rooms {
         }
     }
 
-    // After these outputs, a retry with the same idempotency key runs the command again.
-    fn is_retryable(output: &Output) -> bool {
-        matches!(output, Err(Refusal::TryLater | Refusal::NotReady))
+    fn is_refusal(output: &Output) -> bool {
+        output.is_err()
     }
 
     fn next_deadline(tables: &View) -> StoreResult<Option<ClusterTime>> {
-        let Ok(unpaid) = tables.index(BY_DEADLINE)? else { return Ok(None) };
-        unpaid.keys()?.next().transpose()
+        tables.index(BY_DEADLINE)??.keys()?.next().transpose()
     }
 
     fn fire(tables: &mut Transaction, at: Position) -> StoreResult<()> {
-        let Ok(unpaid) = tables.index(BY_DEADLINE)? else { return Ok(()) };
-        let due = unpaid.range(..=at.time).page(None, EXPIRIES_MAX)?;
+        let due = tables.index(BY_DEADLINE)??.range(..=at.time).page(None, EXPIRIES_MAX)?;
         due.rows.iter().try_for_each(|(id, row)| remove(tables, at, *id, row))
     }
+}
 
-    fn is_refusal(_: &Self::Output) -> bool {
-        false
-    }
+/// Until all indexes are ready, an earlier release can lead again, and needs the old tables to match the rows.
+fn require_indexes(tables: &View) -> StoreResult<()> {
+    _ = (tables.index(BY_ROOM)??, tables.index(BY_CUSTOMER)??, tables.index(BY_DEADLINE)??);
+    Ok(())
 }
 
 fn hold(tables: &mut Transaction, at: Position, customer: String, wanted: NewBooking) -> StoreResult<Output> {
     let NewBooking { room, from, to, hold_seconds } = wanted;
     // An expired hold blocks its room until `fire` removes it, so no two rows ever overlap.
-    match busy(tables, &room, Span { from, to }, 1)? {
-        Err(NotReady { .. }) => return Ok(Err(Refusal::NotReady)),
-        Ok(spans) if !spans.is_empty() => return Ok(Err(Refusal::Taken)),
-        Ok(_) => {}
+    if !busy(tables, &room, Span { from, to }, 1)?.is_empty() {
+        return Ok(Err(Refusal::Taken));
     }
-    let mut id = tables.next_id(IDS)?;
-    // An operator may have added a row with this key.
-    while tables.get(BOOKINGS, &id)?.is_some() {
-        id = tables.next_id(IDS)?;
+    let booking = Booking { id: tables.next_id(IDS)?, customer, room: room.clone(), from, to, paid: false };
+    let mut row = Row { booking, expires: Some(at.time.after(Duration::from_secs(hold_seconds))) };
+    loop {
+        match tables.create(BOOKINGS, &row.booking.id, &row) {
+            // An operator has added this row. Status 409 would undo `next_id`, so every hold would meet it.
+            Err(error) if error.is_duplicate() => row.booking.id = tables.next_id(IDS)?,
+            result => break result?,
+        }
     }
-    let booking = Booking { id, customer, room: room.clone(), from, to, paid: false };
-    let row = Row { booking, expires: Some(at.time.after(Duration::from_secs(hold_seconds))) };
-    tables.insert(BOOKINGS, &id, &row)?;
     tables.publish(CHANGES, at, &Change { room, from, to, busy: true })?;
     Ok(Ok(row.booking))
 }
@@ -182,11 +179,8 @@ fn hold(tables: &mut Transaction, at: Position, customer: String, wanted: NewBoo
 fn pay(tables: &mut Transaction, at: Position, id: u64, mut row: Row) -> StoreResult<Output> {
     if row.expires.take().is_some() {
         row.booking.paid = true;
-        // The event comes first, so that a full outbox leaves the tables unchanged.
-        if tables.enqueue(WEBHOOK, at, &Event::Confirmed(row.booking.clone()))?.is_err() {
-            return Ok(Err(Refusal::TryLater));
-        }
         tables.insert(BOOKINGS, &id, &row)?;
+        tables.enqueue(WEBHOOK, at, &Event::Confirmed(row.booking.clone()))??;
     }
     Ok(Ok(row.booking))
 }
@@ -205,18 +199,9 @@ fn own_row(tables: &View, at: Position, customer: &str, id: u64) -> StoreResult<
 }
 
 /// Returns the last `limit` bookings of a room that overlap `window`, the earliest first.
-pub(crate) fn busy(
-    tables: &View,
-    room: &str,
-    window: Span,
-    limit: usize,
-) -> StoreResult<Result<Vec<Span>, NotReady>> {
-    let by_room = match tables.index(BY_ROOM)? {
-        Ok(by_room) => by_room,
-        Err(not_ready) => return Ok(Err(not_ready)),
-    };
+pub(crate) fn busy(tables: &View, room: &str, window: Span, limit: usize) -> StoreResult<Vec<Span>> {
     let mut spans = Vec::new();
-    for key in by_room.prefix(room).range(..window.to).rev().keys()?.take(limit) {
+    for key in tables.index(BY_ROOM)??.prefix(room).range(..window.to).rev().keys()?.take(limit) {
         let (_, from, to) = key?;
         if to <= window.from {
             break;
@@ -224,7 +209,7 @@ pub(crate) fn busy(
         spans.push(Span { from, to });
     }
     spans.reverse();
-    Ok(Ok(spans))
+    Ok(spans)
 }
 
 /// Returns a customer's next `limit` bookings, in the order of their ids.

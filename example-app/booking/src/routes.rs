@@ -53,8 +53,6 @@ impl From<Refusal> for Error {
         match refusal {
             Refusal::Taken => Error::new(ErrorKind::Conflict, "the room is taken at that time"),
             Refusal::NotFound => Error::new(ErrorKind::NotFound, "you have no such booking"),
-            Refusal::TryLater => Error::new(ErrorKind::Unavailable, "too many confirmations are waiting"),
-            Refusal::NotReady => Error::new(ErrorKind::Unavailable, "the indexes are not ready"),
         }
     }
 }
@@ -126,7 +124,7 @@ async fn availability(
     check_room(&room)?;
     require(window.from < window.to, "`from` must be before `to`")?;
     let read = raft.read(move |tables| {
-        let busy = machine::busy(tables, &room, window, SPANS_MAX + 1)??;
+        let busy = machine::busy(tables, &room, window, SPANS_MAX + 1)?;
         require(busy.len() <= SPANS_MAX, "this time has too many bookings; ask for a shorter one")?;
         Ok(Json(Availability { busy, position: machine::last_change(tables)?.to_string() }))
     });

@@ -1,4 +1,7 @@
 //! Changes the indexes by hand of release 0.1.6 over to declared ones, as the book describes.
+//!
+//! The current build passes `NotReady` on, and replays no old command. So an earlier one makes the switch to
+//! logging rows.
 
 use std::{
     collections::BTreeMap,
@@ -28,9 +31,9 @@ const ROUND: u64 = 1_000_000;
 /// More than one step of an index or of a drop.
 const OLD_ROWS: usize = 250;
 
-fn earlier(version: u32) -> Command {
+fn earlier(build: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_earlier-booking"));
-    command.env("BOOKING_VERSION", version.to_string());
+    command.env("BOOKING_BUILD", build);
     command
 }
 
@@ -166,32 +169,40 @@ fn all_bookings(address: &str) -> Vec<Value> {
     all
 }
 
+fn upgrade(nodes: &mut Processes, traffic: &Traffic, program: fn() -> Command) {
+    for node in nodes.nodes() {
+        // After a crash, the new build replays entries that the old one has applied.
+        if node == 2 {
+            nodes.kill(node);
+        } else {
+            assert!(nodes.signal(node, "TERM").success());
+        }
+        spawn(nodes, node, program());
+        assert_eq!(call(&nodes.address(node), "GET /readyz", "", "").0, 200);
+        traffic.await_bookings(20);
+    }
+}
+
+fn await_switch(nodes: &Processes) {
+    for node in nodes.nodes() {
+        wait_until(TIMEOUT, "the switch", || nodes.log(node).contains("the store logs rows"));
+    }
+}
+
 #[test]
 fn two_releases_change_the_indexes_over_under_traffic() {
-    let (mut nodes, traffic) = (start_with(3, || earlier(1)), Arc::<Traffic>::default());
+    let (mut nodes, traffic) = (start_with(3, || earlier("commands")), Arc::<Traffic>::default());
     let clients = traffic.start(&nodes, 0);
     traffic.await_bookings(OLD_ROWS);
-    let upgrade = |nodes: &mut Processes, program: fn() -> Command| {
-        for node in nodes.nodes() {
-            // After a crash, the new build replays entries that the old one has applied.
-            if node == 2 {
-                nodes.kill(node);
-            } else {
-                assert!(nodes.signal(node, "TERM").success());
-            }
-            spawn(nodes, node, program());
-            assert_eq!(call(&nodes.address(node), "GET /readyz", "", "").0, 200);
-            traffic.await_bookings(20);
-        }
-    };
-    upgrade(&mut nodes, || earlier(2));
+    upgrade(&mut nodes, &traffic, || earlier("both"));
+    await_switch(&nodes);
     for address in nodes.addresses() {
         wait_until(TIMEOUT, "the indexes", || read(&address, "ada", "/is-ready").1 == true);
     }
     // No node may replay an entry from before that.
     let operator = Operator::new(nodes.addresses(), TIMEOUT);
     operator.take_snapshots().unwrap();
-    upgrade(&mut nodes, booking);
+    upgrade(&mut nodes, &traffic, booking);
     wait_until(TIMEOUT, "version 3", || operator.cluster().is_ok_and(|it| it.members.version == 3));
     traffic.await_bookings(50);
     traffic.end(clients);
@@ -200,9 +211,11 @@ fn two_releases_change_the_indexes_over_under_traffic() {
 
 #[test]
 fn after_a_stop_of_all_nodes_the_old_data_gets_its_indexes() {
-    let (mut nodes, traffic) = (start_with(3, || earlier(1)), Arc::<Traffic>::default());
+    let (mut nodes, traffic) = (start_with(3, || earlier("commands")), Arc::<Traffic>::default());
     let clients = traffic.start(&nodes, 0);
     traffic.await_bookings(OLD_ROWS);
+    upgrade(&mut nodes, &traffic, || earlier("rows"));
+    await_switch(&nodes);
     traffic.end(clients);
     compare(&nodes);
     nodes.nodes().for_each(|node| nodes.send_signal(node, "TERM"));

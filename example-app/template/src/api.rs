@@ -18,7 +18,6 @@ pub(crate) enum Output {
     Sold { ticket: u64 },
     Taken,
     NotHeld,
-    TryLater,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -51,7 +50,6 @@ pub(crate) enum Answer {
     Sales {
         tickets: u64,
     },
-    TryLater,
 }
 
 /// The body of a request to the webhook, and a message of the feed.

@@ -1,4 +1,4 @@
-//! The tables and their rules. Every node applies the same commands in the same order.
+//! The tables and their rules. The leader runs each command as a transaction.
 
 #[cfg(test)]
 mod simulation;
@@ -57,7 +57,7 @@ impl Store for App {
     type Output = Output;
     const TABLES: &[&dyn AnyTable] = TABLES;
 
-    /// Once a cluster has data, raise this for each changed rule, table or index.
+    /// Once a cluster has data, raise this for a new index, queue or stored field, and for a drop.
     const VERSION: u32 = 1;
 
     fn apply(tables: &mut Transaction, at: Position, request: UserCommand) -> StoreResult<Output> {
@@ -67,30 +67,23 @@ impl Store for App {
         }
     }
 
-    // After this output, a retry with the same idempotency key runs the command again.
-    fn is_retryable(output: &Output) -> bool {
-        *output == Output::TryLater
+    // These outputs undo the changes of their command.
+    fn is_refusal(output: &Output) -> bool {
+        matches!(output, Output::Taken | Output::NotHeld)
     }
 
     // ANCHOR: deadlines
     fn next_deadline(tables: &View) -> StoreResult<Option<ClusterTime>> {
-        let Ok(holds) = tables.index(BY_DEADLINE)? else { return Ok(None) };
-        holds.keys()?.next().transpose()
+        tables.index(BY_DEADLINE)??.keys()?.next().transpose()
     }
 
     fn fire(tables: &mut Transaction, at: Position) -> StoreResult<()> {
-        let Ok(holds) = tables.index(BY_DEADLINE)? else { return Ok(()) };
-        let due = holds.range(..=at.time).page(None, EXPIRIES_MAX)?;
+        let due = tables.index(BY_DEADLINE)??.range(..=at.time).page(None, EXPIRIES_MAX)?;
         due.rows.iter().try_for_each(|(name, _)| tables.remove(SEATS, name).map(drop))
     }
     // ANCHOR_END: deadlines
-
-    fn is_refusal(_: &Self::Output) -> bool {
-        false
-    }
 }
 
-// The result must be the same on every node, so use `at.time` instead of a clock.
 fn hold(
     tables: &mut Transaction,
     at: Position,
@@ -102,6 +95,7 @@ fn hold(
         return Ok(Output::Taken);
     }
     let expires = at.time.after(Duration::from_secs(seconds));
+    // `create` would refuse to replace an expired hold.
     tables.insert(SEATS, &name, &Seat { user, expires, ticket: None })?;
     Ok(Output::Held)
 }
@@ -114,16 +108,12 @@ fn confirm(tables: &mut Transaction, at: Position, user: String, name: String) -
     if let Some(ticket) = seat.ticket {
         return Ok(Output::Sold { ticket });
     }
-    let ticket = tables.next_id(TICKETS)?;
-    let event = Event::Sold { ticket, seat: name.clone(), user };
-    // The event comes before the rows, so a full outbox only skips a number.
-    if tables.enqueue(WEBHOOK, at, &event)?.is_err() {
-        return Ok(Output::TryLater);
-    }
-    tables.publish(EVENTS, at, &event)?;
+    let (ticket, sold) = (tables.next_id(TICKETS)?, tickets_sold(tables)?);
     tables.insert(SEATS, &name, &Seat { ticket: Some(ticket), ..seat })?;
-    let sold = tickets_sold(tables)?;
     tables.insert(TOTALS, "tickets", &(sold + 1))?;
+    let event = Event::Sold { ticket, seat: name, user };
+    tables.publish(EVENTS, at, &event)?;
+    tables.enqueue(WEBHOOK, at, &event)??;
     Ok(Output::Sold { ticket })
 }
 // ANCHOR_END: confirm
@@ -145,8 +135,7 @@ impl StoreQueries for App {
             },
             // ANCHOR: page
             Query::Mine { after } => {
-                let Ok(by_user) = tables.index(BY_USER)? else { return Ok(Answer::TryLater) };
-                let page = by_user.prefix(&user).page(after, PAGE_ROWS)?;
+                let page = tables.index(BY_USER)??.prefix(&user).page(after, PAGE_ROWS)?;
                 let rows = page.rows.into_iter().filter(|(_, seat)| seat.is_taken(now));
                 Answer::Mine { seats: rows.map(|(name, _)| name).collect(), next: page.next }
             }

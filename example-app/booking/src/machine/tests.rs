@@ -1,8 +1,10 @@
-//! Tests the rules on a store without a node.
+//! Tests the rules on a store without a node, and a session on three real nodes.
 
 use raft_service::{
-    ClusterTime, Position, StateMachine,
-    store::{self, AnyTable, Standalone, StoreResult, Transaction},
+    Client, ClusterTime, ConnectOptions, Interface, Position, StateMachine, connect,
+    store::{self, AnyTable, Standalone, Store, StoreResult, Transaction},
+    testing::Cluster,
+    tokio,
 };
 
 use super::{
@@ -38,7 +40,7 @@ fn bookings_may_touch_but_not_overlap() {
     }
     assert_eq!(apply(&mut store, 0, hold("bob", 5, 10)), Ok(2));
     assert_eq!(apply(&mut store, 0, hold("bob", 20, 25)), Ok(3));
-    let spans = busy(&store.view(), "a", Span { from: 10, to: 21 }, 9).unwrap().unwrap();
+    let spans = busy(&store.view(), "a", Span { from: 10, to: 21 }, 9).unwrap();
     assert_eq!(spans, [Span { from: 10, to: 20 }, Span { from: 20, to: 25 }]);
 }
 
@@ -90,29 +92,60 @@ fn a_restore_reuses_no_id() {
     }
 }
 
-#[test]
-fn a_hold_keeps_a_row_that_an_operator_has_added_ahead_of_the_sequence() {
-    struct Added;
+/// An operator has added the row 1, and the outbox has room for one event.
+struct Tampered;
 
-    impl store::Store for Added {
-        type Command = Command;
-        type Output = Output;
-        const TABLES: &[&dyn AnyTable] = TABLES;
-        const VERSION: u32 = <Rooms as store::Store>::VERSION;
+impl Store for Tampered {
+    type Command = Command;
+    type Output = Output;
+    const TABLES: &[&dyn AnyTable] = TABLES;
+    const VERSION: u32 = Rooms::VERSION;
 
-        fn apply(tables: &mut Transaction, at: Position, command: Command) -> StoreResult<Output> {
-            let booking =
-                Booking { id: 1, customer: "bob".into(), room: "z".into(), from: 1, to: 2, paid: true };
-            tables.insert(BOOKINGS, &1, &Row { booking, expires: None })?;
-            <Rooms as store::Store>::apply(tables, at, command)
-        }
-
-        fn is_refusal(_: &Self::Output) -> bool {
-            false
-        }
+    fn apply(tables: &mut Transaction, at: Position, command: Command) -> StoreResult<Output> {
+        let booking = Booking { id: 1, customer: "bob".into(), room: "z".into(), from: 1, to: 2, paid: true };
+        tables.insert(BOOKINGS, &1, &Row { booking, expires: None })?;
+        tables.set_capacity(WEBHOOK, 1)?;
+        Rooms::apply(tables, at, command)
     }
 
-    let mut store = Standalone::<Added>::new();
+    fn is_refusal(output: &Output) -> bool {
+        Rooms::is_refusal(output)
+    }
+}
+
+#[test]
+fn a_hold_keeps_a_row_that_an_operator_has_added_ahead_of_the_sequence() {
+    let mut store = Standalone::<Tampered>::new();
     assert_eq!(store.apply_at(ClusterTime(0), hold("ada", 0, 1)).unwrap().unwrap().id, 2);
     assert_eq!(store.view().get(BOOKINGS, &1).unwrap().unwrap().booking.customer, "bob");
+}
+
+#[test]
+fn a_full_outbox_leaves_a_booking_unpaid() {
+    let mut store = Standalone::<Tampered>::new();
+    for command in [hold("ada", 0, 1), hold("ada", 1, 2), pay("ada", 2)] {
+        store.apply_at(ClusterTime(0), command).unwrap().unwrap();
+    }
+    let error = store.apply_at(ClusterTime(0), pay("ada", 3)).unwrap_err();
+    assert!(error.to_string().contains("full"), "{error}");
+    assert!(!store.view().get(BOOKINGS, &3).unwrap().unwrap().booking.paid);
+}
+
+#[tokio::test]
+async fn a_session_survives_the_loss_of_the_leader() {
+    let mut cluster = Cluster::start(async |settings| {
+        let raft = store::builder::<Rooms>().settings(settings).start().await?;
+        tokio::spawn(raft.clone().with_client_routes().serve(|_| {}));
+        Ok(raft)
+    });
+    let (leader, addresses) = (cluster.leader().await, [1, 2, 3].map(|node| cluster.address(node)));
+    let client: Client<Interface<Command, Output, (), ()>> =
+        connect(addresses, ConnectOptions::default()).await.unwrap();
+    let write = async |command| client.write(command).await.unwrap().map(|it| (it.id, it.paid));
+    let wanted = NewBooking { room: "a".into(), from: 0, to: 9, hold_seconds: 600 };
+    assert_eq!(write(Command::Hold { customer: "ada".into(), wanted }).await, Ok((1, false)));
+
+    cluster.kill(leader);
+    assert_eq!(write(hold("bob", 0, 1)).await, Err(Refusal::Taken));
+    assert_eq!(write(pay("ada", 1)).await, Ok((1, true)));
 }

@@ -90,13 +90,15 @@ pub(crate) struct Span {
     pub(crate) to: u64,
 }
 
-pub(crate) struct Rooms;
+/// Without `LOGS_ROWS`, it behaves like a build with the library of 0.2.0.
+pub(crate) struct Rooms<const LOGS_ROWS: bool>;
 
-impl Store for Rooms {
+impl<const LOGS_ROWS: bool> Store for Rooms<LOGS_ROWS> {
     type Command = Command;
     type Output = Output;
     const TABLES: &[&dyn AnyTable] =
         &[&BOOKINGS, &BY_ROOM, &BY_CUSTOMER, &EXPIRY, &COUNTERS, &CHANGES, &WEBHOOK];
+    const LOGS_ROWS: bool = LOGS_ROWS;
 
     fn apply(tables: &mut Transaction, at: Position, command: Command) -> StoreResult<Output> {
         match command {
@@ -110,6 +112,10 @@ impl Store for Rooms {
                 None => Ok(Err(Refusal::NotFound)),
             },
         }
+    }
+
+    fn is_refusal(output: &Output) -> bool {
+        output.is_err()
     }
 
     // After this output, a retry with the same idempotency key runs the command again.
@@ -134,10 +140,6 @@ impl Store for Rooms {
             remove(tables, at, &row)?;
         }
         Ok(())
-    }
-
-    fn is_refusal(_: &Self::Output) -> bool {
-        false
     }
 }
 

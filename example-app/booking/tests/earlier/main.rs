@@ -1,4 +1,6 @@
-//! Starts a node of an earlier release, with only the routes that write. `BOOKING_VERSION` is 1 or 2.
+//! Starts a node of an earlier release, with only the routes that write.
+//!
+//! `BOOKING_BUILD` is `commands` or `rows` for version 1, by what its library logs, or `both` for version 2.
 
 #[expect(dead_code, reason = "no route reads")]
 mod by_hand;
@@ -28,10 +30,11 @@ use crate::by_hand::{Command, Output, Refusal, Rooms, both};
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    match env::var("BOOKING_VERSION").as_deref() {
-        Ok("1") => serve::<Rooms>().await,
-        Ok("2") => serve::<both::Both>().await,
-        _ => panic!("set BOOKING_VERSION to 1 or 2"),
+    match env::var("BOOKING_BUILD").as_deref() {
+        Ok("commands") => serve::<Rooms<false>>().await,
+        Ok("rows") => serve::<Rooms<true>>().await,
+        Ok("both") => serve::<both::Both>().await,
+        _ => panic!("set BOOKING_BUILD to commands, rows or both"),
     }
 }
 

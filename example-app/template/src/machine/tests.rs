@@ -56,6 +56,25 @@ async fn a_hold_belongs_to_its_user_and_survives_the_loss_of_the_leader() {
     assert_eq!(bob.query(Query::Seat { seat: "A1".into() }).await, Ok(Answer::Taken));
 }
 
+/// Without a login, the client retries in a session instead of with idempotency keys.
+#[tokio::test]
+async fn a_session_survives_the_loss_of_the_leader() {
+    let mut cluster = Cluster::start(async |settings| {
+        let raft = store::builder::<App>().settings(settings).start().await?;
+        tokio::spawn(raft.clone().with_client_routes().serve(|_| {}));
+        Ok(raft)
+    });
+    let (leader, addresses) = (cluster.leader().await, [1, 2, 3].map(|node| cluster.address(node)));
+    let client: Client<Interface<UserCommand, Output, (), ()>> =
+        connect(addresses, ConnectOptions::default()).await.unwrap();
+    let write = |command| client.write(UserCommand { user: "ada".into(), command });
+    assert_eq!(write(hold("A1", 600)).await, Ok(Output::Held));
+
+    cluster.kill(leader);
+    assert_eq!(write(hold("A1", 600)).await, Ok(Output::Taken));
+    assert_eq!(write(confirm("A1")).await, Ok(Output::Sold { ticket: 1 }));
+}
+
 #[test]
 fn a_user_pages_through_only_their_own_seats() {
     let mut store = Standalone::new();

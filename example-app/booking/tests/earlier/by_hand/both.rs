@@ -9,9 +9,11 @@ use raft_service::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    BOOKINGS, BY_CUSTOMER, BY_ROOM, CHANGES, COUNTERS, Command, EXPIRY, Output, Rooms as ByHand, Row, WEBHOOK,
+    BOOKINGS, BY_CUSTOMER, BY_ROOM, CHANGES, COUNTERS, Command, EXPIRY, Output, Rooms, Row, WEBHOOK,
 };
 use crate::current::machine::Rooms as Declared;
+
+type ByHand = Rooms<true>;
 
 const ROOMS: Index<u64, Row, (String, u64, u64)> = BOOKINGS
     .index("rooms", |_, Row { booking, .. }| (booking.room.clone(), booking.from, booking.to))
@@ -69,15 +71,15 @@ impl Store for Both {
         if is_ready(tables)? { Declared::next_deadline(tables) } else { ByHand::next_deadline(tables) }
     }
 
+    fn is_refusal(output: &Output) -> bool {
+        output.is_err()
+    }
+
     fn is_retryable(output: &Output) -> bool {
         ByHand::is_retryable(output)
     }
 
     fn raise_counters(tables: &mut Transaction, floor: u64) -> StoreResult<()> {
         ByHand::raise_counters(tables, floor)
-    }
-
-    fn is_refusal(_: &Self::Output) -> bool {
-        false
     }
 }
