@@ -42,8 +42,8 @@ pub struct Account {
     pub quantity: u64,
 }
 
-/// The account after the command, or `None` if the outbox is full.
-pub type Output = Option<Account>;
+/// The account after the command.
+pub type Output = Account;
 
 /// Asks for a tenant's latest 20 events. With a kind, an index finds them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -41,17 +41,13 @@ impl Store for Metering {
         }
     }
 
-    fn is_retryable(output: &Output) -> bool {
-        output.is_none()
+    fn is_refusal(_: &Output) -> bool {
+        false
     }
 
     fn erased_outputs(command: &Command) -> Option<impl Fn(&Output) -> bool> {
         let Command::Erase { tenant } = command else { return None };
-        Some(move |output: &Output| output.as_ref().is_some_and(|it| it.tenant == *tenant && it.events > 0))
-    }
-
-    fn is_refusal(_: &Self::Output) -> bool {
-        false
+        Some(move |output: &Output| output.tenant == *tenant && output.events > 0)
     }
 }
 
@@ -70,13 +66,11 @@ fn record(tables: &mut Transaction, at: Position, report: Report) -> StoreResult
     let mut account = account.unwrap_or_else(|| Account { tenant: tenant.clone(), events: 0, quantity: 0 });
     match (queue, events.last()) {
         (Some(Queue::Feed), Some(event)) => _ = tables.publish(LIVE, at, event)?,
-        (Some(Queue::Outbox), Some(event)) if tables.enqueue(BILLING, at, event)?.is_err() => {
-            return Ok(None);
-        }
+        (Some(Queue::Outbox), Some(event)) => _ = tables.enqueue(BILLING, at, event)??,
         _ => {}
     }
     for event in events {
-        tables.insert(EVENTS, &(tenant.clone(), account.events), &event)?;
+        tables.create(EVENTS, &(tenant.clone(), account.events), &event)?;
         if let Some(expired) = account.events.checked_sub(retention) {
             tables.remove(EVENTS, &(tenant.clone(), expired))?;
         }
@@ -84,23 +78,20 @@ fn record(tables: &mut Transaction, at: Position, report: Report) -> StoreResult
         account.quantity += event.quantity;
     }
     tables.insert(ACCOUNTS, &tenant, &account)?;
-    Ok(Some(account))
+    Ok(account)
 }
 
 fn erase(tables: &mut Transaction, tenant: String) -> StoreResult<Output> {
     let keys: Vec<Key> = tables.scan(EVENTS).prefix(&tenant).keys()?.collect::<StoreResult<_>>()?;
     keys.iter().try_for_each(|key| tables.remove(EVENTS, key).map(drop))?;
     tables.remove(ACCOUNTS, &tenant)?;
-    Ok(Some(Account { tenant, events: 0, quantity: 0 }))
+    Ok(Account { tenant, events: 0, quantity: 0 })
 }
 
 pub fn latest(tables: &View, Latest { tenant, kind }: &Latest) -> StoreResult<Vec<Usage>> {
     let page = match kind {
         None => tables.scan(EVENTS).prefix(tenant).rev().page(None, PAGE_ROWS)?,
-        Some(kind) => {
-            let by_kind = tables.index(BY_KIND)?.expect("an index without `since` is ready");
-            by_kind.prefix(tenant).prefix(kind).rev().page(None, PAGE_ROWS)?
-        }
+        Some(kind) => tables.index(BY_KIND)??.prefix(tenant).prefix(kind).rev().page(None, PAGE_ROWS)?,
     };
     Ok(page.rows.into_iter().map(|(_, row)| row).collect())
 }

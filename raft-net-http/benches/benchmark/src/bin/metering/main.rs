@@ -10,7 +10,7 @@ mod metering;
 use std::{env, process::ExitCode};
 
 use raft_service::{
-    Caller, Error, ErrorKind, EventStream, FeedEvent, IdempotencyKey, StrictJson,
+    Caller, Error, EventStream, FeedEvent, IdempotencyKey, StrictJson,
     axum::{Json, Router, extract, routing},
     store::{self, StoreService},
     tokio, web,
@@ -68,8 +68,7 @@ fn actix_routes(app: &mut web::ServiceConfig) {
 }
 
 async fn record(raft: Raft, user: String, key: IdempotencyKey, report: Report) -> Result<Account, Error> {
-    let output = raft.write_once(key, &user, Command::Record(report)).await?;
-    output.ok_or_else(|| Error::new(ErrorKind::Unavailable, "the outbox is full"))
+    raft.write_once(key, &user, Command::Record(report)).await
 }
 
 async fn latest(raft: Raft, query: Latest) -> Result<Vec<Usage>, Error> {

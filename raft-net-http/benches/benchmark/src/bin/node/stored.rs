@@ -22,7 +22,7 @@ impl Store for Map {
         rows.iter().try_for_each(|(key, value)| tables.insert(MAP, key, value))
     }
 
-    fn is_refusal(_: &Self::Output) -> bool {
+    fn is_refusal((): &()) -> bool {
         false
     }
 }
