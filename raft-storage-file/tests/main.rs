@@ -7,6 +7,7 @@ mod damage;
 mod deleted_files;
 mod disk_errors;
 mod every_region;
+mod executed_entries;
 mod foreign_files;
 mod format;
 mod full_disks;

@@ -1,7 +1,7 @@
 //! The command `raft-storage`, which checks and repairs the data directory of a stopped node.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     io::{self, Write},
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
@@ -11,8 +11,14 @@ use std::{
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use raft_actor::{
-    internal::command_text,
-    sessions::SessionCommand,
+    BatchStateMachine,
+    internal::{
+        Correction, command_text,
+        execution::{self, ChangedRows, Executed, Work},
+        offline::CONFLICTED,
+    },
+    sessions::{SessionCommand, Sessions},
+    state_machine::Witness,
     types::{LogIndex, NodeId, ShardId},
 };
 use raft_storage_file::{
@@ -314,6 +320,51 @@ fn readable(entry: &[u8]) -> Option<String> {
     texts.next().filter(|_| texts.next().is_none())
 }
 
+/// Describes the work of an executed entry, its result, and the number of changed rows in each table.
+fn describe_executed(entry: &[u8]) -> Option<String> {
+    let entry: Executed<'_> = Executed::decode(entry)?;
+    let work: String = match entry.work {
+        Work::Request => describe_request(entry),
+        Work::Catalog => "tick for the catalog".to_owned(),
+        Work::Step => "tick for a fill or a drop".to_owned(),
+        Work::Fire => "tick for `fire`".to_owned(),
+        Work::Time => "tick for the time".to_owned(),
+    };
+    let (mut rows, mut counts): (ChangedRows<'_>, BTreeMap<String, u64>) =
+        (ChangedRows::new(entry.rows), BTreeMap::new());
+    while let Some((key, _)) = rows.next_row().ok()? {
+        let table: String = match &*String::from_utf8_lossy(key.split(|byte| *byte == 0).next()?) {
+            "\u{10FFFE}1" => "the catalog".to_owned(),
+            "\u{10FFFF}" => "the capacities".to_owned(),
+            name => format!("{name:?}"),
+        };
+        *counts.entry(table).or_default() += 1;
+    }
+    let counts: Vec<String> = counts.iter().map(|(table, count)| format!("{count} in {table}")).collect();
+    Some(format!("{work}; rows: {}", if counts.is_empty() { "none".to_owned() } else { counts.join(", ") }))
+}
+
+fn describe_request(Executed { verdict, request, output, .. }: Executed<'_>) -> String {
+    // The head of a request is the same for every state machine.
+    let command: Option<&[u8]> = (Sessions::<Witness>::INFO.application_part)(request);
+    let text = |bytes: &[u8]| command_text(bytes).unwrap_or_else(|| format!("of {} bytes", bytes.len()));
+    let correction: Option<Correction> = Correction::of_command(request);
+    let subject: String = match (&correction, command.filter(|it| !it.is_empty())) {
+        (Some(correction), _) => format!("correction of {:?}", correction.table),
+        (None, Some(command)) => format!("command {}", text(command)),
+        (None, None) => "request for a session, a key or an outbox".to_owned(),
+    };
+    let result: String = match verdict {
+        execution::Verdict::NotRun => "not run".to_owned(),
+        execution::Verdict::Failed if output == CONFLICTED => "conflict".to_owned(),
+        execution::Verdict::Failed => "failed".to_owned(),
+        execution::Verdict::Applied if correction.is_some() || command.is_none() => return subject,
+        execution::Verdict::Applied if output.is_empty() => "output not logged".to_owned(),
+        execution::Verdict::Applied => format!("output {}", text(output)),
+    };
+    format!("{subject}; {result}")
+}
+
 fn print_record(record: &Record, command: Option<&[u8]>, out: &mut dyn Write) -> io::Result<()> {
     match record {
         Record::Frame { file, offset, number, kind, first_index, entries, .. } => {
@@ -321,7 +372,7 @@ fn print_record(record: &Record, command: Option<&[u8]>, out: &mut dyn Write) ->
             writeln!(out, "{name} {offset}: frame {number}, {kind}, {entries} entries from {first_index} on")
         }
         Record::Entry { index, term, kind, payload, .. } => {
-            let text = command.and_then(readable);
+            let text = command.and_then(if *kind == "executed" { describe_executed } else { readable });
             writeln!(out, "  {index}@{term} {kind} {}", text.as_ref().unwrap_or(payload))
         }
         Record::Group { group, hard_state, purged, last, .. } => {

@@ -472,7 +472,7 @@ pub(crate) struct Scan {
     last_frame: Option<(u64, u64, u64)>,
     /// The latest write to HARDSTATE that any frame or header refers to.
     hard_state_seq: u64,
-    memberships: Vec<(LogId, Membership)>,
+    pub(crate) memberships: Vec<(LogId, Membership)>,
     buffer: ReadBuffer,
 }
 

@@ -6,20 +6,23 @@
 
 use std::{
     collections::BTreeMap,
-    path::{Path, PathBuf},
+    path::{self, Path, PathBuf},
     sync::Arc,
 };
 
 use raft_actor::{
     entry::{Entry, Payload},
-    internal::read_receipt,
+    internal::{
+        execution::{Executed, is_switched},
+        read_receipt,
+    },
     storage::StorageError,
     types::{ClusterId, GroupId, HardState, LogId, LogIndex, NodeId, Term},
 };
 use serde::Serialize;
 
 use super::{
-    data_folder::{DataFolder, has_all_snapshots},
+    data_folder::{DataFolder, has_all_snapshots, snapshots_next_to},
     read_only_disk::ReadOnlyDisk,
     shared_log,
 };
@@ -98,14 +101,14 @@ pub fn dump(disk: &Arc<dyn Disk>, folder: &Path, each: Each<'_>) -> Result<(), S
     let only: Option<Key> = members.first().filter(|_| is_one_log).map(|member| member.key);
     for log in logs {
         let disk = ReadOnlyDisk::new(disk);
-        let view: View = match Meta::read_from(&disk, &Layout::of(&log).meta()) {
+        let mut view: View = match Meta::read_from(&disk, &Layout::of(&log).meta()) {
             Err(error @ StorageError::Refused(_)) => return Err(error),
             Ok(Some(meta)) if meta.contents == Contents::Records => View::Records(only),
-            _ => View::Entries,
+            _ => View::Entries { logs_rows: has_switched_snapshot(&disk, &log) },
         };
         for (path, name) in segments_of(&disk, &Layout::of(&log)) {
             match Segment::open(&disk, path.clone(), name, None) {
-                Ok(segment) => dump_segment(&segment, view, each)?,
+                Ok(segment) => dump_segment(&segment, &mut view, each)?,
                 Err(error @ StorageError::Corrupt { .. }) => {
                     each(Record::Damage { file: path, offset: 0, bytes: 0, what: error.to_string() }, None)
                 }
@@ -116,10 +119,18 @@ pub fn dump(disk: &Arc<dyn Disk>, folder: &Path, each: Each<'_>) -> Result<(), S
     Ok(())
 }
 
+/// Returns whether a snapshot next to a log is that of a store that logs rows.
+fn has_switched_snapshot(disk: &dyn Disk, log: &Path) -> bool {
+    let files: Option<Vec<PathBuf>> = snapshots_next_to(disk, &path::absolute(log).unwrap_or_default());
+    let mut snapshots = files.iter().flatten().filter_map(|it| SnapshotFile::open(disk, it, None).ok());
+    snapshots.any(|it| it.snapshot.membership.logs_rows())
+}
+
 /// What the entries of a log are.
 #[derive(Clone, Copy)]
 enum View {
-    Entries,
+    /// Only a membership shows that a store logs rows, because other commands can begin with any bytes.
+    Entries { logs_rows: bool },
     /// The records of all groups, or of one.
     Records(Option<Key>),
 }
@@ -379,7 +390,7 @@ fn inspect_segment(segment: &Segment) -> Result<SegmentReport, StorageError> {
 }
 
 /// Passes every frame, entry and damaged place to `each`.
-fn dump_segment(segment: &Segment, view: View, each: Each<'_>) -> Result<(), StorageError> {
+fn dump_segment(segment: &Segment, view: &mut View, each: Each<'_>) -> Result<(), StorageError> {
     let (_, end) = end_of_frames(segment)?;
     let mut unknown: Option<StorageError> = None;
     for_each_piece(segment, end, &mut |piece| match piece {
@@ -401,8 +412,11 @@ fn dump_segment(segment: &Segment, view: View, each: Each<'_>) -> Result<(), Sto
             };
             each(frame, None);
             for entry in &entries {
-                match (view, record::Record::decode(entry)) {
-                    (View::Entries, _) => dump_entry(&segment.path, offset, entry, each),
+                match (&mut *view, record::Record::decode(entry)) {
+                    (View::Entries { logs_rows }, _) => {
+                        *logs_rows |= is_switched(entry);
+                        dump_entry(&segment.path, offset, entry, *logs_rows, each);
+                    }
                     (View::Records(only), Some(record)) if only.is_some_and(|key| key != record.key) => {}
                     (View::Records(_), Some(record)) => dump_record(&segment.path, offset, &record, each),
                     (View::Records(_), None) => {
@@ -422,15 +436,16 @@ fn dump_record(path: &Path, offset: u64, record: &record::Record, each: Each<'_>
     let record::State { hard_state, purged, last } = record.state;
     let group = record.key.group;
     each(Record::Group { file: path.to_owned(), offset, group, hard_state, purged, last }, None);
-    record.entries.iter().for_each(|entry| dump_entry(path, offset, entry, each));
+    record.entries.iter().for_each(|entry| dump_entry(path, offset, entry, false, each));
 }
 
-fn dump_entry(path: &Path, offset: u64, entry: &Entry, each: Each<'_>) {
+fn dump_entry(path: &Path, offset: u64, entry: &Entry, logs_rows: bool, each: Each<'_>) {
     let command = if let Payload::Command(command) = &entry.payload { Some(&command[..]) } else { None };
-    each(record_of(path, offset, entry), command.filter(|_| read_receipt(entry).is_none()));
+    each(record_of(path, offset, entry, logs_rows), command.filter(|_| read_receipt(entry).is_none()));
 }
 
-fn record_of(path: &Path, offset: u64, entry: &Entry) -> Record {
+fn record_of(path: &Path, offset: u64, entry: &Entry, logs_rows: bool) -> Record {
+    let hex = |bytes: &[u8]| -> String { bytes.iter().map(|byte| format!("{byte:02x}")).collect() };
     let (kind, payload) = match &entry.payload {
         Payload::Noop => ("no-op", String::new()),
         Payload::Command(command) => match read_receipt(entry) {
@@ -438,9 +453,13 @@ fn record_of(path: &Path, offset: u64, entry: &Entry) -> Record {
                 let results = results.iter().map(|(index, hash)| format!(" {index}:{hash:08x}"));
                 ("receipt", format!("of build {build:08x}{}", String::from_iter(results)))
             }
-            None => ("command", command.iter().map(|byte| format!("{byte:02x}")).collect()),
+            None if logs_rows && Executed::of(entry).is_some() => ("executed", hex(command)),
+            None => ("command", hex(command)),
         },
-        Payload::Membership(membership) => ("membership", format!("{membership:?}")),
+        Payload::Membership(membership) => {
+            let suffix: &str = if membership.logs_rows() { ", logs rows" } else { "" };
+            ("membership", format!("{membership:?}{suffix}"))
+        }
     };
     Record::Entry { file: path.to_owned(), offset, index: entry.id.index, term: entry.id.term, kind, payload }
 }
@@ -648,9 +667,9 @@ pub enum Record {
         offset: u64,
         index: LogIndex,
         term: Term,
-        /// "no-op", "command", "receipt" or "membership".
+        /// "no-op", "command", "executed", "receipt" or "membership".
         kind: &'static str,
-        /// A command in hexadecimal, or a receipt or a membership as text.
+        /// A command or an executed entry in hexadecimal, or a receipt or a membership as text.
         payload: String,
     },
     /// A damaged place.

@@ -27,11 +27,9 @@ use std::{
 
 use bytes::Bytes;
 use raft_actor::{
+    Membership,
     entry::Entry,
-    internal::{
-        execution::{Executed, is_switched},
-        read_receipt,
-    },
+    internal::read_receipt,
     storage::StorageError,
     types::{HardState, LogId, LogIndex},
 };
@@ -334,7 +332,7 @@ pub struct Skipped {
 ///
 /// [`StorageError::Refused`] if the directory is in use, if the log has no command at `index`, or if a
 /// snapshot covers that index, because then the node does not apply the command again. Also if a receipt
-/// records the command's result. Damage is reported as when a node opens the log.
+/// records the command's result, or if a store logs rows. Damage is reported as when a node opens the log.
 pub fn skip_command(
     disk: &Arc<dyn Disk>,
     folder: &Path,
@@ -358,7 +356,7 @@ pub fn skip_command(
     meta.check_contents(Contents::Own, log)?;
     // This locks the directory until the function returns.
     let log = LockedLog::open_for_tool(disk.clone(), log, &meta)?.check()?;
-    check_skippable(&*disk, &found, index)?;
+    check_skippable(&*disk, &found, &log.scan.memberships, index)?;
     let frames = log.scan.index.frames.iter().filter(|frame| index <= frame.last());
     let mut frames = frames
         .filter_map(|frame| Some((frame, log.segments.iter().find(|it| it.header.id == frame.segment_id)?)))
@@ -381,12 +379,25 @@ pub fn skip_command(
     Ok(skipped)
 }
 
-fn check_skippable(disk: &dyn Disk, found: &DataFolder, index: LogIndex) -> Result<(), StorageError> {
+/// `logged` are the memberships in the log.
+fn check_skippable(
+    disk: &dyn Disk,
+    found: &DataFolder,
+    logged: &[(LogId, Membership)],
+    index: LogIndex,
+) -> Result<(), StorageError> {
     let snapshots: Snapshots = match (&found.logs[..], &found.snapshots[..]) {
         // `.` has neither the name nor the parent that lead to the snapshots.
         ([log], []) => Snapshots::next_to(disk, &path::absolute(log).unwrap_or_default())?,
         (_, files) => Snapshots::check(disk, files)?,
     };
+    let in_snapshot: Option<&Membership> = snapshots.newest.as_ref().map(|it| &*it.membership);
+    if logged.iter().map(|(_, it)| it).chain(in_snapshot).any(Membership::logs_rows) {
+        return refuse(format!(
+            "the store logs rows, and those of later entries rest on entry {index}; start a build that can \
+             apply it, and correct the rows with `raftctl table`"
+        ));
+    }
     let covered = snapshots.covered().index;
     if index <= covered {
         return refuse(format!(
@@ -396,15 +407,8 @@ fn check_skippable(disk: &dyn Disk, found: &DataFolder, index: LogIndex) -> Resu
     Ok(())
 }
 
-/// Fails if `entry` is a receipt that is at `index`, or that has a result for the entry there. Also if it
-/// shows that a store logs rows, because they rest on all earlier entries.
+/// Fails if `entry` is a receipt that is at `index`, or that has a result for the entry there.
 fn check_receipt(entry: &Entry, index: LogIndex) -> Result<(), StorageError> {
-    if entry.id.index >= index && (is_switched(entry) || Executed::of(entry).is_some()) {
-        return refuse(format!(
-            "the store logs rows, and those in later entries rest on entry {index}; start a build that can \
-             apply it, and correct the rows with `raftctl table`"
-        ));
-    }
     match read_receipt(entry) {
         Some(_) if entry.id.index == index => {
             refuse(format!("entry {} is a receipt, so it is not a command", entry.id))

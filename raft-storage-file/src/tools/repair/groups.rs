@@ -6,7 +6,7 @@ use std::{
 };
 
 use raft_actor::{
-    entry::{Entries, Entry, Payload},
+    entry::{Entries, Entry, LogState, Payload},
     storage::StorageError,
     types::LogIndex,
 };
@@ -131,8 +131,9 @@ pub(super) fn skip_command(
     really: bool,
 ) -> Result<Skipped, StorageError> {
     let mut shared: SharedStore = shared_log::open_around(disk, member, really)?;
-    let state: State = State::of(&shared.log_state(member)?);
-    check_skippable(&**disk, found, index)?;
+    let log: LogState = shared.log_state(member)?;
+    let state: State = State::of(&log);
+    check_skippable(&**disk, found, &log.memberships, index)?;
     if index <= state.purged.index || state.last < index {
         return no_entry(index, state.purged.index, state.last);
     }
