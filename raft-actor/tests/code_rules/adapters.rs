@@ -47,6 +47,8 @@ const DEFAULTS: &[(&str, &str, &str)] = &[
      "sessions execute a run, and reach the store through its backend"),
     ("apply::NewCommands single_entry::SingleEntry database::StoredBatch exchange::OneEntry \
       histories::SingleEntry", "is_executed executed_entry answer", "their entries have commands"),
+    ("index_tests::PlainEntry", "acknowledgement answer correct encoded_command executed_entry is_executed \
+      refuse", "a test passes one plain command to a store without sessions"),
 
     // Old releases.
     ("Shards StoreMachine Standalone Observed MonitoredStateMachine", "decode_first_layout", NO_OLD_DATA),

@@ -1,13 +1,16 @@
 //! Indexes, drops, sequences and scans, compared with plain models.
 
+mod runs;
+
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use raft_actor::{
-    BatchStateMachine, ClusterTime, Encoding, LogId, LogIndex, NodeId, Position, StateMachine,
+    Batch, BatchStateMachine, ClusterTime, Encoding, LogId, LogIndex, NodeId, Position, StateMachine,
+    StateMachineError,
     entry::SnapshotMeta,
     internal::{Backend, POSITION},
     membership::Membership,
-    state_machine::Records,
+    state_machine::{BatchEntry, BatchSource, RecordChange, Records},
     types::Term,
 };
 use serde::{Deserialize, Serialize};
@@ -103,6 +106,68 @@ fn write<const N: usize, T>(store: &mut Standalone<Build<N>>, change: impl Fn(&m
     output.unwrap()
 }
 
+/// One entry from before the switch, and then its output.
+struct PlainEntry<S: Store>(Option<BatchEntry<StoreMachine<S>>>, Option<S::Output>);
+
+impl<S: Store> BatchSource<StoreMachine<S>> for PlainEntry<S> {
+    fn next_entry(&mut self) -> Result<Option<BatchEntry<StoreMachine<S>>>, StateMachineError> {
+        Ok(self.0.take())
+    }
+
+    fn reply(&mut self, output: S::Output) {
+        self.1 = Some(output);
+    }
+
+    fn records(&mut self) -> Vec<RecordChange> {
+        Vec::new()
+    }
+}
+
+/// How commands reach the store.
+#[derive(Clone, Copy, PartialEq)]
+enum Path {
+    /// As entries from before the switch.
+    Plain,
+    Rows,
+}
+
+impl Path {
+    fn enter<S: Store>(
+        self,
+        store: &mut Standalone<S>,
+        at: Position,
+        command: Option<S::Command>,
+    ) -> Option<S::Output> {
+        match (self, command) {
+            (Path::Rows, Some(command)) => Some(store.apply(at, command)),
+            (Path::Rows, None) => {
+                store.fire(at);
+                None
+            }
+            (Path::Plain, command) => {
+                let mut entry = PlainEntry::<S>(Some((at, command)), None);
+                store.machine.apply_batch(&mut Batch::new(&mut entry)).unwrap();
+                entry.1
+            }
+        }
+    }
+
+    fn apply<S: Store>(self, store: &mut Standalone<S>, at: Position, command: S::Command) -> S::Output {
+        self.enter(store, at, Some(command)).unwrap()
+    }
+
+    /// Completes the fills and drops that have begun, and returns the times of their steps.
+    fn take_steps<S: Store>(self, store: &mut Standalone<S>, version: u32) -> Vec<u64> {
+        let mut steps = Vec::new();
+        while let Some(due) = StateMachine::next_deadline(store) {
+            assert!(steps.len() < 100, "the steps do not end");
+            steps.push(due.0);
+            self.enter(store, at(version, due.0), None);
+        }
+        steps
+    }
+}
+
 /// Returns a store with 450 people, at version 1.
 fn filled<const N: usize>() -> (Standalone<Build<N>>, Model) {
     let (mut store, model) = (Standalone::new(), Model::from_iter((0..450).map(|id| (id, person(id)))));
@@ -171,6 +236,15 @@ fn compare_all(view: &View, model: &Model) -> [bool; 3] {
 
 #[test]
 fn every_index_equals_its_model_through_writes_fills_drops_restores_and_imports() {
+    follow_model(Path::Rows);
+}
+
+#[test]
+fn every_index_equals_its_model_before_the_switch() {
+    follow_model(Path::Plain);
+}
+
+fn follow_model(path: Path) {
     let mut refusals: u32 = 0;
     for seed in 0..raft_actor_testkit::seeds(6) {
         let (mut random, (mut store, mut model), mut now) =
@@ -179,7 +253,7 @@ fn every_index_equals_its_model_through_writes_fills_drops_restores_and_imports(
             let version: u32 = 1 + u32::from(number >= 40) + u32::from(number >= 70 + 20 * (seed % 6));
             now += random.u64(..3);
             if StateMachine::next_deadline(&store).is_some_and(|it| it.0 <= now) {
-                store.fire(at(version, now));
+                path.enter(&mut store, at(version, now), None);
             }
             let id: u16 = random.u16(..500);
             let mail: u16 = if random.bool() { id } else { random.u16(..600) };
@@ -188,7 +262,7 @@ fn every_index_equals_its_model_through_writes_fills_drops_restores_and_imports(
             let clashes: bool = new.is_some() && !keeps_key && model.values().any(|it| it.mail == mail);
             let is_filled =
                 store.view().catalog().unwrap().indexes.get("by_mail").is_some_and(|it| it.below.is_none());
-            if store.apply(at(version, now), (id, new.clone())) {
+            if path.apply(&mut store, at(version, now), (id, new.clone())) {
                 assert!(!(clashes && is_filled), "seed {seed}: a duplicate has passed");
                 _ = new.map_or(model.remove(&id), |new| model.insert(id, new));
             } else {
@@ -202,14 +276,19 @@ fn every_index_equals_its_model_through_writes_fills_drops_restores_and_imports(
                 _ => {}
             }
         }
-        while let Some(due) = StateMachine::next_deadline(&store) {
-            store.fire(at(3, due.0));
-        }
-        assert_eq!(compare_all(&store.view(), &model), [false, duplicates(&model).is_empty(), true]);
+        path.enter(&mut store, at(3, now), None);
+        path.take_steps(&mut store, 3);
+        // After the switch, duplicates delay the version, and so its drops.
+        let is_delayed: bool = path == Path::Rows && store.view().version().unwrap() < 3;
+        let is_unique: bool = duplicates(&model).is_empty();
+        assert!(!(is_delayed && is_unique), "seed {seed}");
+        assert_eq!(compare_all(&store.view(), &model), [is_delayed, is_unique, true]);
         for id in duplicates(&model) {
-            store.apply(at(3, now), (id, None));
+            path.apply(&mut store, at(3, now), (id, None));
             model.remove(&id);
         }
+        path.enter(&mut store, at(3, now), None);
+        path.take_steps(&mut store, 3);
         assert_eq!(compare_all(&store.view(), &model), [false, true, true], "seed {seed}");
         assert_eq!(["old", "by_team"].map(|name| store.view().has_rows(name).unwrap()), [false; 2]);
         assert!(store.view().get(OLD, &1).unwrap_err().to_string().contains("was dropped"));
@@ -217,27 +296,26 @@ fn every_index_equals_its_model_through_writes_fills_drops_restores_and_imports(
     assert!(refusals > 20, "{refusals}");
 }
 
-/// The steps are rules of the log, and snapshots contain the catalog.
+/// The steps of plain entries are rules of the log, and snapshots contain the catalog.
 #[test]
 fn a_snapshot_in_the_middle_of_a_fill_has_the_released_bytes_and_continues() {
     let ((mut store, mut model), path) = (filled::<0>(), "tests/golden/catalog-1.snapshot");
     model.insert(449, person(448));
-    store.apply(at(1, 0), (449, Some(person(448))));
-    store.fire(at(3, 1000));
+    Path::Plain.apply(&mut store, at(1, 0), (449, Some(person(448))));
+    Path::Plain.enter(&mut store, at(3, 1000), None);
     StateMachine::raise_counters(&mut store, 77);
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(path, snapshot(&store)).unwrap();
     }
     let released: Vec<u8> = std::fs::read(path).unwrap();
     assert!(snapshot(&store) == released);
-    let (mut store, mut steps) = (restored(&released), Vec::new());
-    while let Some(due) = StateMachine::next_deadline(&store) {
-        steps.push(due.0);
-        store.fire(at(3, due.0));
+    // The switch can come in the middle of a fill.
+    for path in [Path::Plain, Path::Rows] {
+        let mut store = restored(&released);
+        assert_eq!(path.take_steps(&mut store, 3), Vec::from_iter((1010..=1100).step_by(10)));
+        assert_eq!(compare_all(&store.view(), &model), [false, false, true]);
+        assert_eq!(write(&mut store, |tables| tables.next_id(IDS).unwrap()), 78);
     }
-    assert_eq!(steps, Vec::from_iter((1010..=1100).step_by(10)));
-    assert_eq!(compare_all(&store.view(), &model), [false, false, true]);
-    assert_eq!(write(&mut store, |tables| tables.next_id(IDS).unwrap()), 78);
 }
 
 #[test]
@@ -256,11 +334,12 @@ fn a_sequence_continues_its_row_and_jumps_after_a_restore_even_if_it_was_never_u
 }
 
 #[test]
-fn a_plain_insert_fails_for_a_table_with_a_unique_index() {
+fn a_plain_entry_fails_if_it_passes_on_a_duplicate() {
     let mut store = Standalone::<Build<0>>::new();
+    assert!(Path::Plain.apply(&mut store, at(2, 0), (1, Some(person(1)))));
     let error =
-        store.machine.write(|tables| Ok(tables.insert(PEOPLE, &1, &person(1)).map(|()| Vec::new())?));
-    assert!(error.unwrap_err().to_string().contains("call `try_insert`"));
+        store.machine.write(|tables| Ok(tables.insert(PEOPLE, &2, &person(1)).map(|()| Vec::new())?));
+    assert!(error.unwrap_err().to_string().contains("unique index `by_mail`"));
 }
 
 #[test]
@@ -279,14 +358,16 @@ fn wrong_declarations_name_their_cause() {
 }
 
 /// Returns the result of a start on the data of build 1, and that of its snapshot. The first is a warning.
-fn after_build_1<const N: usize>() -> [Result<Option<String>, String>; 2] {
+fn after_build_1<const N: usize>(path: Path) -> [Result<Option<String>, String>; 2] {
     let last = LogId::new(Term(1), LogIndex(9));
-    let position =
-        SnapshotMeta { last, membership: Box::new(Membership::default()), ..SnapshotMeta::default() };
+    let membership = Box::new(Membership::default().with_rows(path == Path::Rows));
+    let position = SnapshotMeta { last, membership, ..SnapshotMeta::default() };
     let records =
         Records::from([(POSITION.to_vec(), Encoding::Postcard.encode(&position).unwrap().to_vec())]);
     let place = || Place::simulated(Arc::new(SimulatedDisk::new()), NodeId(1), false);
-    let (bytes, [used, empty]) = (snapshot(&filled::<1>().0), [place(), place()]);
+    let (mut store, _) = filled::<1>();
+    path.enter(&mut store, at(1, 0), None);
+    let (bytes, [used, empty]) = (snapshot(&store), [place(), place()]);
     StoreMachine::<Build<1>>::open(&used, None).unwrap().restore(&records, &mut &*bytes).unwrap();
     let started = StoreMachine::<Build<N>>::open(&used, None).map(|it| it.monitor().unwrap().warning());
     let received = StoreMachine::<Build<N>>::open(&empty, None).unwrap().restore(&records, &mut &*bytes);
@@ -295,29 +376,33 @@ fn after_build_1<const N: usize>() -> [Result<Option<String>, String>; 2] {
 
 #[test]
 fn a_start_and_a_restore_refuse_indexes_that_differ_for_an_applied_version() {
-    assert_eq!(after_build_1::<0>(), [Ok(None), Ok(None)]);
-    for (results, cause) in [
-        (after_build_1::<2>(), "declare it with `.until(2)`"),
-        (after_build_1::<3>(), "declare it with `.since(2)`"),
-        (after_build_1::<4>(), "another table, `unique` or `since`"),
-    ] {
-        assert!(results.iter().all(|it| it.as_ref().is_err_and(|it| it.contains(cause))), "{results:?}");
+    for path in [Path::Plain, Path::Rows] {
+        assert_eq!(after_build_1::<0>(path), [Ok(None), Ok(None)]);
+        for (results, cause) in [
+            (after_build_1::<2>(path), "declare it with `.until(2)`"),
+            (after_build_1::<3>(path), "declare it with `.since(2)`"),
+            (after_build_1::<4>(path), "another table, `unique` or `since`"),
+        ] {
+            assert!(results.iter().all(|it| it.as_ref().is_err_and(|it| it.contains(cause))), "{results:?}");
+        }
+        let [started, received] = after_build_1::<5>(path);
+        assert!(started.unwrap_err().contains("had the name `old`") && received.is_err());
     }
-    let [started, received] = after_build_1::<5>();
-    assert!(started.unwrap_err().contains("had the name `old`") && received.is_err());
 }
 
 #[test]
 fn a_new_build_finds_an_index_function_that_has_changed_or_panics() {
-    for ([started, _], cause) in [
-        (after_build_1::<6>(), "gives other keys"),
-        (after_build_1::<7>(), "gives other keys"),
-        (after_build_1::<8>(), "`new` has panicked"),
-    ] {
-        assert!(
-            started.as_ref().is_ok_and(|it| it.as_ref().is_some_and(|it| it.contains(cause))),
-            "{started:?}"
-        );
+    for path in [Path::Plain, Path::Rows] {
+        for ([started, _], cause) in [
+            (after_build_1::<6>(path), "gives other keys"),
+            (after_build_1::<7>(path), "gives other keys"),
+            (after_build_1::<8>(path), "`new` has panicked"),
+        ] {
+            assert!(
+                started.as_ref().is_ok_and(|it| it.as_ref().is_some_and(|it| it.contains(cause))),
+                "{started:?}"
+            );
+        }
     }
 }
 
