@@ -5,7 +5,7 @@ use std::{path::Path, sync::Arc};
 #[cfg(feature = "store")]
 pub use crate::store::{
     browse::{SelectError, Selected, Selection},
-    dump::{Dump, Importer, Item, TableTypes},
+    dump::{Dump, Importer, Item, RowChange, TableTypes},
     opening::Place,
 };
 #[cfg(feature = "tool")]

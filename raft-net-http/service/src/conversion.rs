@@ -6,7 +6,7 @@ use raft_actor::{
     BatchStateMachine, ClusterTime, Encoding, LogId, Position, SerdeMachine, ShardId, Sharded, SnapshotView,
     StateMachine, StateMachineError,
     internal::offline::{
-        EventKey, Origin, Recode, SHARDS_MAX, SKIPPED, ShardHead, event_key, outboxes, recode, saved_keys,
+        EventKey, Origin, Recode, SHARDS_MAX, ShardHead, event_key, is_mark, outboxes, recode, saved_keys,
         saved_sessions, session_table, unused_index, waiting_events, with_keys,
     },
     sessions::SessionTable,
@@ -334,7 +334,7 @@ impl Target {
 
     fn convert(&self, table: &SessionTable, drops_outputs: bool) -> Result<SessionTable> {
         let is_kept = |stored: &[u8], owner: fmt::Arguments<'_>| -> Result<bool> {
-            let has_content = !stored.is_empty() && stored != SKIPPED;
+            let has_content = !stored.is_empty() && !is_mark(stored);
             match has_content.then(|| (self.output)(stored, Origin::Output(Encoding::MessagePack))) {
                 Some(Err(_)) if drops_outputs => Ok(false),
                 Some(Err(fault)) => Err(format!(

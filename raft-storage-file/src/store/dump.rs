@@ -13,11 +13,13 @@ use std::{
     sync::Arc,
 };
 
+use bytes::Bytes;
 use raft_actor::{
     Encoding, NodeId, SnapshotView, StateMachineError,
     entry::SnapshotMeta,
     internal::{
         Backend, DatabaseFailure,
+        execution::ChangedRows,
         offline::{EventKey, Recode, Replayer, Tokens, replayer, waiting_events},
     },
     state_machine::Records,
@@ -63,6 +65,16 @@ pub enum Item<'a> {
     Unlisted(&'a str),
 }
 
+/// A row that an executed entry has changed. The key and the value are MessagePack.
+pub struct RowChange<'a> {
+    /// The name of its table or queue.
+    pub table: String,
+    /// If this build lacks the table or has another type of key, it is the stored bytes.
+    pub key: Vec<u8>,
+    /// `None` if the entry has removed the row.
+    pub value: Option<&'a [u8]>,
+}
+
 /// What this build knows about a table.
 pub struct TableTypes {
     /// The name in the declaration.
@@ -84,6 +96,11 @@ impl TableTypes {
     /// Converts a key with one word for each part to that of an export. The error names the wrong part.
     pub fn parse_key(&self, words: &[String]) -> Result<Vec<u8>, String> {
         self.key.parse_key(words)
+    }
+
+    fn exported_key(&self, mut stored: &[u8]) -> Option<Vec<u8>> {
+        let mut key: Vec<u8> = Vec::new();
+        self.key.export(&mut stored, &mut key).filter(|()| stored.is_empty()).map(|()| key)
     }
 }
 
@@ -155,6 +172,34 @@ impl Dump {
             }
         }
         Ok(())
+    }
+
+    /// Returns the application's rows among those of an executed entry. It decodes no value.
+    pub fn changes(self, rows: &[u8]) -> Result<Vec<RowChange<'_>>> {
+        let (mut rows, mut changes): (ChangedRows<'_>, Vec<RowChange<'_>>) =
+            (ChangedRows::new(rows), Vec::new());
+        while let Some((stored, value)) = rows.next_row()? {
+            let mut key: &[u8] = stored;
+            let name: String = take_table_name(&mut key).unwrap_or_default().into_owned();
+            let table: Option<TableTypes> = self.table(&name);
+            let is_own: bool = match &table {
+                Some(table) => table.is_queue && key.is_empty(),
+                // Only the entry of an index has no value, so this also finds an unknown index.
+                None => {
+                    stored == CAPACITIES_KEY
+                        || self.schema.named(&name).is_some()
+                        || value.is_some_and(<[u8]>::is_empty)
+                }
+            };
+            if !is_own {
+                let key: Vec<u8> = match table.and_then(|it| it.exported_key(key)) {
+                    Some(exported) => exported,
+                    None => Encoding::encode_row_value(&Bytes::copy_from_slice(key))?,
+                };
+                changes.push(RowChange { table: name, key, value });
+            }
+        }
+        Ok(changes)
     }
 
     /// Begins with an empty database, or with a copy of the one in the data directory `data`.

@@ -21,7 +21,10 @@ use super::{
 };
 
 /// The newest version of the format of exports.
-pub(crate) const FORMAT: u32 = 4;
+pub(crate) const FORMAT: u32 = 5;
+
+/// Release 0.2.0 can still import data in which no key or session has stored a conflict.
+const FORMAT_WITHOUT_CONFLICTS: u32 = 4;
 
 /// Release 0.1.6 can still import the data of a cluster that it has created.
 const FORMAT_WITHOUT_ORIGIN: u32 = 3;
@@ -46,12 +49,19 @@ impl Head {
     pub(super) fn of(cluster: ClusterId, snapshot: &SnapshotMeta, form: Form, shards: Option<u32>) -> Head {
         let (LogId { term, index }, time) = (snapshot.last, snapshot.time);
         let (version, origin) = (snapshot.membership.version(), snapshot.membership.origin().map(HexOrigin));
-        let format = if origin.is_some() { FORMAT } else { FORMAT_WITHOUT_ORIGIN };
+        let format = if origin.is_some() { FORMAT_WITHOUT_CONFLICTS } else { FORMAT_WITHOUT_ORIGIN };
         Head { format, form, cluster, term, index, time, version, shards, origin }
     }
 
     pub(crate) fn origin(&self) -> Option<u64> {
         self.origin.map(|it| it.0)
+    }
+
+    /// A restore takes only the version, the origin and the switch from the members, and recognizes its
+    /// backup by the id.
+    pub(super) fn members(&self, logs_rows: bool) -> Result<Membership> {
+        let members = Membership::new([(NodeId(1), String::new())])?.with_version(self.version);
+        Ok(members.with_rows(logs_rows).with_origin(self.origin()))
     }
 }
 
@@ -167,11 +177,7 @@ pub(crate) fn write(
     content: Content<'_>,
     check: &mut dyn FnMut(&mut dyn Read) -> Result<()>,
 ) -> Result<()> {
-    // A restore takes only the version, the origin and the switch from the members, and recognizes its backup
-    // by the id.
-    let members = Membership::new([(NodeId(1), String::new())])?.with_version(head.version);
-    let members = members.with_rows(head.form == Form::Store);
-    write_with_members(output, head, members.with_origin(head.origin()), content, check)
+    write_with_members(output, head, head.members(head.form == Form::Store)?, content, check)
 }
 
 /// With the members of a cluster, the backup counts as a part of its history.

@@ -3,28 +3,23 @@
 use raft_actor::{
     Encoding,
     internal::{Corrected, Correction},
-    sessions::SessionOutput,
+    sessions::{SessionId, SessionOutput},
 };
-use rmp::Marker;
 
-use super::packing::{begin, pack, set_count};
+use super::packing::{object, pack};
 
 pub(super) const FIELD: &str = "correction";
 
 /// Returns the value of [`FIELD`].
 pub(super) fn packed(Correction { caller, table, key, old, new, .. }: &Correction) -> Vec<u8> {
-    let (caller, table, mut out) = (pack(caller), pack(table), Vec::new());
-    let fields: [(&str, Option<&[u8]>); 5] = [
+    let (caller, table) = (pack(caller), pack(table));
+    object(&[
         ("caller", Some(&caller)),
         ("table", Some(&table)),
         ("key", Some(key)),
         ("old", old.as_deref()),
         ("value", new.as_deref()),
-    ];
-    let fields =
-        Vec::from_iter(fields.into_iter().filter_map(|(name, value)| Some([&pack(&name), value?].concat())));
-    set_count(fields.len() as u32, begin(Marker::Map32, &mut out), &mut out);
-    [out, fields.concat()].concat()
+    ])
 }
 
 /// Returns why a correction has changed nothing.
@@ -40,6 +35,12 @@ pub(crate) fn refusal(corrected: Corrected) -> Option<&'static str> {
 /// Returns the name and the value of the field that has the result.
 pub(super) fn result(corrected: Corrected) -> (&'static str, Vec<u8>) {
     refusal(corrected).map_or_else(|| ("output", pack(&"corrected")), |reason| ("refused", pack(&reason)))
+}
+
+/// Reads the output of an executed entry, if that is a correction.
+pub(super) fn logged(command: &[u8], output: &[u8]) -> Option<Corrected> {
+    let (Some(_), &[number]) = (Correction::of_command(command), output) else { return None };
+    Corrected::of_reply(&SessionOutput::<()>::Opened(SessionId(number.into())))
 }
 
 /// Reads the output of a replayed command, if that is a correction.

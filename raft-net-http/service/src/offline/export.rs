@@ -9,14 +9,14 @@ use std::{
 use raft_actor::{
     Encoding,
     internal::offline::{
-        Origin, Recode, SKIPPED, is_serde_snapshot, saved_keys, saved_sessions, without_mark,
+        CONFLICTED, Origin, Recode, SKIPPED, is_serde_snapshot, saved_keys, saved_sessions, without_mark,
     },
     sessions::SessionTable,
 };
 
 use super::{
     Result,
-    backups::{Part, Source},
+    backups::{FORMAT, Head, Part, Source},
     files::{Input, Output, Progress},
     is_output_redirected,
     lines::{Lines, inexact, pack, shown},
@@ -55,8 +55,13 @@ pub(super) fn run(
 fn write(program: &mut Program, source: Source, lines: &mut Lines<'_>) -> Result<()> {
     let Program { version, encoding, output, data, .. } = program;
     lines.has_plain_floats = true;
-    lines.write(&[("export", &pack(&source.head))])?;
+    let mut head: Option<Head> = Some(source.head);
     source.read(*version, &mut |mut part| {
+        // Conflicts arise only in a store, whose backup has one part.
+        if let Some(head) = head.take() {
+            let format: u32 = if has_conflict(&part.sessions) { FORMAT } else { head.format };
+            lines.write(&[("export", &pack(&Head { format, ..head }))])?;
+        }
         lines.shard = part.shard.map(|(shard, _)| shard);
         match data {
             Data::Memory(state) | Data::Shards(state, _) => write_state(&mut **state, &mut part, lines)?,
@@ -72,6 +77,11 @@ fn write(program: &mut Program, source: Source, lines: &mut Lines<'_>) -> Result
         lines.write(&[("rows", &pack(&BTreeMap::from([count])))])?;
     }
     lines.write(&[("end", &pack(&true))])
+}
+
+fn has_conflict(table: &SessionTable) -> bool {
+    saved_sessions(table).any(|(_, outputs)| outputs.values().any(|stored| stored == CONFLICTED))
+        || saved_keys(table).any(|(_, stored)| stored == CONFLICTED)
 }
 
 fn write_state(state: &mut dyn State, part: &mut Part<'_>, lines: &mut Lines<'_>) -> Result<()> {
@@ -119,11 +129,10 @@ fn write_sessions(
             return lines.write(&[owner, &[("output", output)]].concat());
         }
         // To a node of this build, an output that it can't decode is gone, too.
-        let last = match stored == SKIPPED {
-            true => ("skipped", pack(&true)),
-            false => {
-                recode(stored, Origin::Output(encoding)).map_or(("gone", pack(&true)), |it| ("output", it))
-            }
+        let last = match stored {
+            SKIPPED => ("skipped", pack(&true)),
+            CONFLICTED => ("conflict", pack(&true)),
+            _ => recode(stored, Origin::Output(encoding)).map_or(("gone", pack(&true)), |it| ("output", it)),
         };
         if let ("output", output) = &last {
             let checked = lines.check(output, |imported| recode(imported, Origin::Text));

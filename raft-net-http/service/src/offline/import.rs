@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, path::Path};
 use raft_actor::{
     ClusterTime, SnapshotView,
     internal::offline::{
-        Origin, Recode, SHARDS_MAX, SKIPPED, SavedKey, SavedSession, ShardHead, session_table, with_keys,
-        with_mark,
+        CONFLICTED, Origin, Recode, SHARDS_MAX, SKIPPED, SavedKey, SavedSession, ShardHead, session_table,
+        with_keys, with_mark,
     },
     sessions::SessionTable,
 };
@@ -213,9 +213,10 @@ struct Sessions {
 
 /// Returns the field that describes an output, and the output as the cluster stores it.
 fn stored_output(line: &Line<'_>, recode: Recode) -> Result<(&'static str, Vec<u8>)> {
-    Ok(match (line.optional("gone")?, line.optional("skipped")?) {
-        (Some(true), _) => ("gone", Vec::new()),
-        (_, Some(true)) => ("skipped", SKIPPED.to_vec()),
+    Ok(match (line.optional("gone")?, line.optional("skipped")?, line.optional("conflict")?) {
+        (Some(true), ..) => ("gone", Vec::new()),
+        (_, Some(true), _) => ("skipped", SKIPPED.to_vec()),
+        (.., Some(true)) => ("conflict", CONFLICTED.to_vec()),
         _ => ("output", with_mark(&recode(line.raw("output")?, Origin::Text).map_err(in_field("output"))?)),
     })
 }

@@ -21,6 +21,20 @@ pub(super) fn pack(value: &impl Serialize) -> Vec<u8> {
     raft_actor::Encoding::encode_row_value(value).expect("our own types can be encoded")
 }
 
+/// Encodes a map with the fields that have a value. The values are MessagePack.
+pub(super) fn object(fields: &[(&str, Option<&[u8]>)]) -> Vec<u8> {
+    let fields: Vec<Vec<u8>> =
+        fields.iter().filter_map(|(name, value)| Some([&pack(name), (*value)?].concat())).collect();
+    collection(Marker::Map32, &fields)
+}
+
+/// Encodes an array of these values, or a map of these entries.
+pub(super) fn collection(marker: Marker, items: &[Vec<u8>]) -> Vec<u8> {
+    let mut header: Vec<u8> = Vec::new();
+    set_count(items.len() as u32, begin(marker, &mut header), &mut header);
+    [header, items.concat()].concat()
+}
+
 /// A JSON value as MessagePack.
 pub(super) struct Packed(pub(super) Vec<u8>);
 

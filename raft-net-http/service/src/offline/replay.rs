@@ -2,6 +2,7 @@
 
 mod archive;
 mod comparison;
+mod executed;
 mod time;
 
 use std::{
@@ -17,6 +18,7 @@ use raft_actor::{
         Correction,
         backups::{Files, quoted, shown_time},
         build_id,
+        execution::Executed,
         offline::{
             ReplayFailure, Replayed, Replayer, SKIPPED_LATER, Token, Tokens, contains_skipped, kept_snapshot,
             without_mark,
@@ -129,6 +131,11 @@ fn check_backup(program: &mut Program, input: &Input) -> Result<()> {
 }
 
 impl Options {
+    /// Returns whether this build must also run the commands whose rows the log has.
+    fn is_rehearsal(&self) -> bool {
+        self.new_version || self.against.is_some()
+    }
+
     /// Returns the command with these options, without the name of the program.
     fn command(&self) -> String {
         let path = |path: &Option<PathBuf>| path.as_ref().map(|it| it.display().to_string());
@@ -233,15 +240,19 @@ impl Replay<'_> {
             }
         };
         self.commands += commands;
-        let view = replayer.snapshot()?;
         if let (Some(output), Some(path)) = (self.output.take(), &self.options.out) {
             let head = self.head(stored.owner.cluster_id, replayer.contained())?;
-            let content = Content::Single(view.ok_or("the state machine has no snapshots")?);
+            // Release 0.2.0 can still read a state from before the switch.
+            let members: Membership = head.members(replayer.contained().membership.logs_rows())?;
+            let content = Content::Single(replayer.snapshot()?.ok_or("the state machine has no snapshots")?);
             // The view has read itself back.
-            return backups::write(output, head, content, &mut |_| Ok(())).map(|()| saved(path, head));
+            backups::write_with_members(output, head, members, content, &mut |_| Ok(()))?;
+            return Ok(saved(path, head));
         }
-        view.map_or(Ok(()), |view| view(&mut io::sink()))?;
-        self.print_digest(stored.group, &mut replayer)?;
+        let summary: String = format!("applied {commands} commands after entry {}", start.index);
+        if let Some(warning) = self.finish(stored.group, &mut replayer)? {
+            return Ok(format!("warning: {warning}\n{summary}"));
+        }
         self.check_start(replayer, &stored, newest.as_ref(), start).await?;
         let hint = match start.index > log.purged().index && self.form != Form::Shards {
             true if log.purged().index.0 == 0 && self.options.from.is_some() => {
@@ -252,7 +263,7 @@ impl Replay<'_> {
             }
             false => String::new(),
         };
-        Ok(format!("applied {commands} commands after entry {}{hint}", start.index))
+        Ok(summary + &hint)
     }
 
     /// Returns the oldest state from which the log continues.
@@ -348,12 +359,13 @@ impl Replay<'_> {
 
     /// Returns the version that must be in force at least.
     fn prepare(&self, replayer: &mut Replayer) -> u32 {
-        let Options { new_version, against, accept_build, .. } = self.options;
-        // The first option changes results on purpose, and the second must list all differences.
-        if !new_version && against.is_none() && accept_build.is_none() {
+        // `--new-version` changes results on purpose, and `--against` must list all differences.
+        if self.options.is_rehearsal() {
+            replayer.run_again();
+        } else if self.options.accept_build.is_none() {
             replayer.check_results();
         }
-        if *new_version { self.version } else { 0 }
+        if self.options.new_version { self.version } else { 0 }
     }
 
     /// Fails if the backup could contain other results than the nodes had. Without one, returns a warning.
@@ -398,7 +410,7 @@ impl Replay<'_> {
                 replayer.look_ahead(&stored.log.read(searched.next(), end, READ_BYTES).await?);
             }
             let result = replayer.apply(&entries, version, &mut |command| applied.push(command));
-            commands += applied.len() as u64;
+            commands += count_commands(&applied);
             applied.into_iter().try_for_each(|command| self.print(stored.group, None, command))?;
             result.map_err(explain)?;
             self.check_builds(replayer, &BTreeSet::new())?;
@@ -406,11 +418,21 @@ impl Replay<'_> {
         Ok(commands)
     }
 
+    /// Checks that this build can read the final state, and prints its digest. Any build can list logged rows,
+    /// so one that it can't decode causes only the returned warning, except in a rehearsal.
+    fn finish(&mut self, group: Option<GroupId>, replayer: &mut Replayer) -> Result<Option<String>> {
+        let only_lists: bool = replayer.contained().membership.logs_rows() && !self.options.is_rehearsal();
+        let digest: Result<Option<u64>, String> = replayer.digest();
+        if only_lists && let Err(cause) = &digest {
+            return Ok(Some(format!("the log is replayed, but this build can't serve the state: {cause}")));
+        }
+        replayer.snapshot()?.map_or(Ok(()), |view| view(&mut io::sink()))?;
+        digest?.map_or(Ok(()), |hash| self.print_digest(group, hash)).map(|()| None)
+    }
+
     /// A deadline or a hidden change shows in no output.
-    fn print_digest(&mut self, group: Option<GroupId>, replayer: &mut Replayer) -> Result<()> {
-        let Some(digest) = replayer.digest()?.map(|hash| pack(&format!("{hash:016x}"))) else {
-            return Ok(());
-        };
+    fn print_digest(&mut self, group: Option<GroupId>, hash: u64) -> Result<()> {
+        let digest: Vec<u8> = pack(&format!("{hash:016x}"));
         match &mut self.comparison {
             Some(comparison) => comparison.compare_digest(group, &digest),
             None => self.lines.write(
@@ -426,9 +448,11 @@ impl Replay<'_> {
         &mut self,
         group: Option<GroupId>,
         time: Option<&[u8]>,
-        Replayed { id, command, output, .. }: Replayed<'_>,
+        Replayed { id, command, output, executed }: Replayed<'_>,
     ) -> Result<()> {
+        let entry: Option<Executed<'_>> = executed.as_deref().and_then(Executed::decode);
         let (name, output) = match output {
+            _ if let Some(entry) = entry => executed::result(command, entry),
             None => ("skipped", pack(&true)),
             Some(Err(error)) => ("error", pack(&format!("cannot encode the output: {error}"))),
             Some(Ok(output)) if let Some(it) = correction::replayed(command, &output) => {
@@ -443,14 +467,25 @@ impl Replay<'_> {
             }
         };
         let field: &str = Correction::of_command(command).map_or("command", |_| correction::FIELD);
-        let (place, index, command) = (pack(&group), pack(&id.index), command_value(command));
-        let before = match self.comparison.as_mut().map(|it| it.compare(group, id.index, name, &output)) {
-            Some(None) => return Ok(()),
-            before => before.flatten(),
+        let command: Option<Vec<u8>> = (name != executed::FIRE).then(|| command_value(command));
+        let before: Option<Vec<u8>> = match &mut self.comparison {
+            None => None,
+            Some(_) if command.is_none() => return Ok(()),
+            Some(comparison) => match comparison.compare(group, id.index, name, &output) {
+                None => return Ok(()),
+                before => before,
+            },
+        };
+        let (place, index) = (pack(&group), pack(&id.index));
+        let rows: Option<Vec<u8>> = match (entry, &self.data) {
+            #[cfg(feature = "redb")]
+            (Some(entry), Some(Data::Store(dump))) => Some(executed::rows(*dump, entry)?),
+            _ => None,
         };
         let (group, time) = (group.map(|_| ("group", &place[..])), time.map(|time| ("time", time)));
-        let result =
-            [Some((field, &command[..])), Some((name, &output)), before.as_deref().map(|it| ("before", it))];
+        let output: Option<Vec<u8>> = Some(output);
+        let result = [(field, &command), (name, &output), ("before", &before), ("rows", &rows)]
+            .map(|(name, value)| Some((name, value.as_deref()?)));
         let fields =
             Vec::from_iter([group, Some(("index", &index)), time].into_iter().chain(result).flatten());
         match self.lines.write(&fields) {
@@ -527,6 +562,11 @@ fn last_before(until: u64, start: LogIndex, committed: LogIndex) -> Result<LogIn
         return Err(format!("--until must be at most {last}, because this node has applied no more").into());
     }
     Ok(LogIndex(until - 1))
+}
+
+/// A `fire` is no command.
+fn count_commands(applied: &[Replayed<'_>]) -> u64 {
+    applied.iter().filter(|it| it.executed.is_none() || !it.command.is_empty()).count() as u64
 }
 
 /// Returns the value of an enum's variant.

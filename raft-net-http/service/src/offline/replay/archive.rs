@@ -17,7 +17,7 @@ use raft_actor::{
 };
 use tokio::runtime;
 
-use super::{Options, Replay, explain};
+use super::{Options, Replay, count_commands, explain};
 use crate::offline::{
     Result,
     backups::{self, Content, check_form, saved},
@@ -122,17 +122,16 @@ impl Replay<'_> {
         archive.warnings.extend(self.check_builds(&playback.replayer, playback.builds())?);
         let Playback { mut replayer, cluster, .. } = playback;
         let summary = format!("{choice}\napplied {} commands after {origin}", self.commands);
-        let view = replayer.snapshot()?;
         if let (Some(output), Some(path)) = (self.output.take(), &options.out) {
             let (head, members) =
                 (self.head(cluster, replayer.contained())?, replayer.contained().membership.clone());
-            let content = Content::Single(view.ok_or("the state machine has no snapshots")?);
+            let content = Content::Single(replayer.snapshot()?.ok_or("the state machine has no snapshots")?);
             // The view has read itself back.
             backups::write_with_members(output, head, *members, content, &mut |_| Ok(()))?;
             return Ok(format!("{summary}\n{}", saved(path, head)));
         }
-        view.map_or(Ok(()), |view| view(&mut io::sink()))?;
-        self.print_digest(None, &mut replayer).map(|()| summary)
+        archive.warnings.extend(self.finish(None, &mut replayer)?);
+        Ok(summary)
     }
 
     /// Returns an entry whose result this build has changed, if the nodes have run it, and a later backup
@@ -153,7 +152,7 @@ impl Replay<'_> {
             }
             let mut applied = Vec::new();
             let result = playback.replayer.apply(&entries, version, &mut |command| applied.push(command));
-            self.commands += applied.len() as u64;
+            self.commands += count_commands(&applied);
             for command in applied.into_iter().filter(|_| lists) {
                 self.print(None, Some(&pack(&playback.time_of(command.id.index))), command)?;
             }

@@ -6,18 +6,17 @@
 use std::{collections::BTreeMap, path::Path};
 
 use raft_actor::{GroupId, LogIndex};
-use rmp::Marker;
 
+use super::executed::{FIRE, GONE};
 use crate::offline::{
     Result,
     files::{Input, Progress},
-    json,
-    lines::{self, pack},
-    packing::{Packed, begin, set_count},
+    json, lines,
+    packing::{Packed, object},
 };
 
 /// The keys of a line that can have the result of its command.
-const RESULTS: [&str; 4] = ["output", "skipped", "refused", "error"];
+const RESULTS: [&str; 7] = ["output", "skipped", "refused", "error", "failed", "conflict", GONE];
 
 /// One of those keys, and its value.
 type Outcome = (&'static str, Vec<u8>);
@@ -46,6 +45,9 @@ impl Comparison {
                 has_old_digests = line.find("digest_version").is_none();
                 return Ok(());
             }
+            if line.find(FIRE).is_some() {
+                return Ok(());
+            }
             let result = RESULTS.into_iter().find_map(|name| Some((name, line.find(name)?.to_vec())));
             results.insert((group, line.get("index")?), result.ok_or("this is no line of `replay`")?);
             Ok(())
@@ -63,7 +65,7 @@ impl Comparison {
         })
     }
 
-    /// Returns the earlier result of a command, if it differs.
+    /// Returns the earlier result of a command, if it differs. An output that the log lacks never does.
     pub(super) fn compare(
         &mut self,
         group: Option<GroupId>,
@@ -73,7 +75,7 @@ impl Comparison {
     ) -> Option<Vec<u8>> {
         let earlier = self.results.remove(&(group, index));
         self.new += u64::from(earlier.is_none());
-        let (earlier_name, earlier) = earlier?;
+        let (earlier_name, earlier) = earlier.filter(|(name, _)| *name != GONE)?;
         self.compared += 1;
         // The earlier value has lost some types on its way through JSON.
         let value: Option<Vec<u8>> = through_json(value);
@@ -84,9 +86,7 @@ impl Comparison {
             return None;
         }
         self.differing += 1;
-        let mut before: Vec<u8> = Vec::new();
-        set_count(1, begin(Marker::Map32, &mut before), &mut before);
-        Some([before, pack(&earlier_name), earlier].concat())
+        Some(object(&[(earlier_name, Some(&earlier))]))
     }
 
     pub(super) fn compare_digest(&mut self, group: Option<GroupId>, digest: &[u8]) {
