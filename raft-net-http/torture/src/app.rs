@@ -1,5 +1,6 @@
 //! The test application. Each increment appears in the feed, and after a deadline in two outboxes.
 
+pub(crate) mod chain;
 mod memory;
 mod stored;
 
@@ -25,12 +26,17 @@ pub const FORM_VARIABLE: &str = "TEST_APP_FORM";
 pub const WEBHOOK_VARIABLE: &str = "TEST_APP_WEBHOOK";
 pub(crate) const LOGIN_VARIABLE: &str = "TEST_APP_LOGIN";
 pub(crate) const BUILD_VARIABLE: &str = "TEST_APP_BUILD";
+/// Lets a store extend its [`chain`]. Without it, `apply` is deterministic, as an upgrade from 0.2.0 requires.
+pub(crate) const CHAIN_VARIABLE: &str = "TEST_APP_CHAIN";
 
 /// The message of the only panic that a node may log.
 pub(crate) const PLANTED_BUG: &str = "the planted bug";
 
 /// The key of the text that the torture erases. Its queries and events have that text instead of a count.
 pub(crate) const NOTE_KEY: &str = "note";
+
+/// A store answers this query with the result of [`chain::verify`].
+pub(crate) const CHAIN_KEY: &str = "chain";
 
 /// The route whose handler passes its command to a plain `write`.
 pub(crate) const PLAIN_WRITE: &str = "/write";

@@ -17,7 +17,7 @@ use raft_service::{
 
 use crate::{
     Result,
-    app::{BUILD_VARIABLE, FORM_VARIABLE, Form, LOGIN_VARIABLE, WEBHOOK_VARIABLE},
+    app::{BUILD_VARIABLE, CHAIN_VARIABLE, FORM_VARIABLE, Form, LOGIN_VARIABLE, WEBHOOK_VARIABLE},
 };
 
 pub(crate) const VOTERS: usize = 3;
@@ -83,7 +83,7 @@ impl Cluster {
             .env(BUILD_VARIABLE, self.build.to_string())
             .envs(self.has_login.then_some((LOGIN_VARIABLE, "1")));
         command.env("RAFT_EXIT_WITH_PARENT", "true").env("RAFT_HTTP_WORKERS", "auto");
-        command.env("RAFT_IDEMPOTENCY_KEY_LIFETIME", "1h");
+        command.env("RAFT_IDEMPOTENCY_KEY_LIFETIME", "1h").env(CHAIN_VARIABLE, "1");
         command.args(["--node-id", &node.to_string(), "--address", &self.processes.address(node)]);
         command.args(["--members", &self.processes.members(VOTERS), "--data"]).arg(self.processes.data(node));
         // Only this machine reaches the namespaces, but their addresses are not loopback. A login also needs

@@ -3,6 +3,7 @@
 #![allow(missing_docs, reason = "this package is not published")]
 
 pub mod app;
+mod chain;
 mod cluster;
 mod erasure;
 mod faults;

@@ -180,7 +180,7 @@ impl Torture {
             return Ok(());
         }
         let [backups, latest] = ["backups", "latest"].map(|name| self.cluster.processes.path(name));
-        self.wait("archive: the last writes", |it| {
+        let export: String = self.wait("archive: the last writes", |it| {
             let _ = fs::remove_file(&latest);
             it.cluster.run_offline(&["replay".as_ref(), &backups, "--out".as_ref(), &latest])?;
             let export = it.cluster.run_offline(&["export".as_ref(), &latest])?;
@@ -188,11 +188,13 @@ impl Torture {
             let lacks = |(key, counter): &(_, &Counter)| {
                 !export.contains(&format!(r#""counts","key":"{key}","value":{}}}"#, counter.sent))
             };
-            ledger.counters.iter().find(lacks).map_or(Ok(()), |(key, _)| Err(format!("{key} differs").into()))
-        })
+            ledger.counters.iter().find(lacks).map_or(Ok(()), |(key, _)| Err(format!("{key} differs")))?;
+            Ok(export)
+        })?;
+        if self.cluster.form == Form::Stored { self.check_chain(&export) } else { Ok(()) }
     }
 
-    fn logs(&self) -> String {
+    pub(crate) fn logs(&self) -> String {
         String::from_iter((1..=NODES).map(|node| self.cluster.processes.log(node)))
     }
 

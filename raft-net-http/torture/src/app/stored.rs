@@ -1,15 +1,20 @@
 //! The state in the store on disk.
 
+use std::env;
+
 use raft_service::{
     ClusterTime, Position,
     store::{
         AnyTable, FeedTable, Index, OutboxTable, Store, StoreQueries, StoreResult, Table, Transaction, View,
     },
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{
-    Change, Command, FEED_CAPACITY, Incremented, NOTE_KEY, OUTBOX_CAPACITY, REMIND_AFTER, panic_until,
+    CHAIN_KEY, CHAIN_VARIABLE, Change, Command, FEED_CAPACITY, Incremented, NOTE_KEY, OUTBOX_CAPACITY,
+    REMIND_AFTER,
+    chain::{self, CHAIN},
+    panic_until,
 };
 
 const COUNTS: Table<String, u64> = Table::new("counts");
@@ -27,13 +32,16 @@ pub(super) struct Stored;
 impl Store for Stored {
     type Command = Command;
     type Output = Value;
-    const TABLES: &[&dyn AnyTable] = &[&COUNTS, &BY_KEY, &VALUES, &REMINDERS, &FEED, &OUTBOX, &AUDIT];
+    const TABLES: &[&dyn AnyTable] = &[&COUNTS, &BY_KEY, &VALUES, &REMINDERS, &FEED, &OUTBOX, &AUDIT, &CHAIN];
     const VERSION: u32 = 2;
 
     fn apply(tables: &mut Transaction, at: Position, command: Command) -> StoreResult<Value> {
         match command {
             Command::Increment { key } => {
                 let count = tables.get(COUNTS, &key)?.unwrap_or(0) + 1;
+                if env::var_os(CHAIN_VARIABLE).is_some() {
+                    chain::extend(tables, at, &key, count - 1)?;
+                }
                 tables.insert(COUNTS, &key, &count)?;
                 tables.insert(REMINDERS, &(at.time.after(REMIND_AFTER), (key.clone(), count)), &())?;
                 tables.publish(FEED, at, &Change::Incremented(Incremented { key, count }))?;
@@ -58,6 +66,10 @@ impl Store for Stored {
         Ok(Value::Null)
     }
 
+    fn is_refusal(_: &Value) -> bool {
+        false
+    }
+
     fn erased_outputs(command: &Command) -> Option<impl Fn(&Value) -> bool> {
         command.erased_outputs()
     }
@@ -74,14 +86,10 @@ impl Store for Stored {
                 return Ok(());
             }
             for outbox in [OUTBOX, AUDIT] {
-                tables.enqueue(outbox, at, &Incremented { key: key.clone(), count })?.expect("it has room");
+                tables.enqueue(outbox, at, &Incremented { key: key.clone(), count })??;
             }
             tables.remove(REMINDERS, &(due, (key, count)))?;
         }
-    }
-
-    fn is_refusal(_: &Self::Output) -> bool {
-        false
     }
 }
 
@@ -92,6 +100,7 @@ impl StoreQueries for Stored {
     fn answer(tables: &View, _: ClusterTime, key: String) -> StoreResult<Value> {
         Ok(match key.as_str() {
             NOTE_KEY => Value::from(tables.get(VALUES, &key)?),
+            CHAIN_KEY => json!(chain::verify(tables.scan(CHAIN).rows()?.collect::<StoreResult<Vec<_>>>()?)),
             // A stale entry would come first.
             _ if let Ok(scan) = tables.index(BY_KEY)? => {
                 Value::from(scan.prefix(&key).keys()?.next().transpose()?.map_or(0, |(_, count)| count))
