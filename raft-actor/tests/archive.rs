@@ -3,6 +3,7 @@
 
 mod checks;
 mod ledger;
+mod observed;
 mod share;
 mod site;
 

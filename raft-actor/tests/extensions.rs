@@ -1,6 +1,12 @@
-//! Memberships with the additions of a later release.
+//! Memberships and messages with the additions of other releases.
 
-use raft_actor::{Membership, MembershipChange, NodeId, entry::SnapshotMeta};
+use raft_actor::{
+    LogId, LogIndex, Membership, MembershipChange, NodeId, Term,
+    entry::SnapshotMeta,
+    message::{AppendEntries, Message},
+};
+
+use crate::support::{TestNode, deliver, simulate_on_one_machine};
 
 /// Voter 1 at the address "a", with genesis 9.
 const MEMBERS: [u8; 11] = [1, 1, 1, b'a', 0, 0, 1, 0, 0, 9, 0];
@@ -34,4 +40,42 @@ fn an_unknown_even_tag_survives_changes_and_encodings() {
 #[test]
 fn an_unknown_odd_tag_is_an_unknown_format() {
     assert_eq!(Membership::from_stored(&extended(101)), None);
+}
+
+/// Release 0.2.0 writes no receipts until the membership has the tag 22.
+#[test]
+fn a_new_cluster_has_the_tag_22() {
+    simulate_on_one_machine(1, async |runtime| {
+        let test = TestNode::new(runtime);
+        let node = test.start(1).await;
+        node.write(1).await.unwrap();
+        let members = serde_json::to_value(node.membership().await).unwrap();
+        assert_eq!(members["extensions"]["22"], serde_json::json!([]), "{members}");
+    });
+}
+
+/// A leader of release 0.2.0 adds the tag 22 to the membership only once all members have reported it.
+#[test]
+fn a_report_has_the_tag_22() {
+    simulate_on_one_machine(1, async |runtime| {
+        let test = TestNode::new(runtime);
+        let node = test.start(3).await;
+        let heartbeat = AppendEntries {
+            term: Term(5),
+            prev_log_id: LogId::new(Term(1), LogIndex(1)),
+            entries: Vec::new().into(),
+            leader_commit: LogIndex(1),
+            round: 0,
+            match_index: LogIndex(0),
+        };
+        deliver(&node, NodeId(2), Message::AppendEntries(heartbeat));
+        // The tag 8 asks for a report, which has the tag 10.
+        deliver(&node, NodeId(2), Message::Extension(serde_json::from_str(r#"{"8":[5,0]}"#).unwrap()));
+        test.wait(50).await;
+        let reports = test.received.pick(|message| match message {
+            Message::Extension(tags) => serde_json::to_value(tags).ok().filter(|it| it["10"].is_array()),
+            _ => None,
+        });
+        assert!(matches!(&reports[..], [report] if report["22"] == serde_json::json!([])), "{reports:?}");
+    });
 }

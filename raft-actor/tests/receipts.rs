@@ -2,6 +2,7 @@
 
 mod bank;
 mod clients;
+mod lossy_rows;
 mod site;
 
 use std::time::Duration;
@@ -306,7 +307,7 @@ fn a_node_that_cannot_rebuild_raises_the_alarm_and_takes_no_snapshot() {
 }
 
 #[test]
-fn a_cluster_from_an_earlier_release_writes_no_receipt_while_a_member_is_silent() {
+fn a_cluster_from_an_earlier_release_writes_receipts_although_a_member_is_silent() {
     in_forms(&[Form::Memory], async |mut site| {
         let deposit = SessionCommand::WithoutSession(Command::Deposit(MARK + 99));
         let deposit = Sessions::<SerdeMachine<Bank<OLD>>>::encode_command(&deposit).unwrap();
@@ -324,16 +325,8 @@ fn a_cluster_from_an_earlier_release_writes_no_receipt_while_a_member_is_silent(
         site.wait(3000).await;
         assert_eq!(site.deposit(1).await, 200);
         site.wait(1000).await;
-        // A stop does not keep the results of a replay that nothing has checked.
-        site.restart::<CHANGED>(1).await;
-        assert_eq!(site.local_balance(1).await, Some(180));
-        site.stop(1).await;
-        site.start::<OLD>(1).await;
-        site.expect_balance(200).await;
+        assert_eq!(site.unrecorded(1).await, [99]);
         site.start::<FRAGILE>(3).await;
         site.expect_balance(200).await;
-        site.deposit(1).await;
-        site.expect_balance(300).await;
-        assert_eq!(site.unrecorded(1).await, [1, 99]);
     });
 }

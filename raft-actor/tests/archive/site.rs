@@ -24,7 +24,7 @@ use raft_actor::{
 use raft_actor_testkit::{MemoryLog, MemorySnapshots, Network, SimRuntime, simulation::Disk};
 use raft_storage_file::{simulation::SimulatedStorage, store::StoreMachine};
 
-use super::{ledger::Ledger, share::Share};
+use super::{ledger::Ledger, observed::Observed, share::Share};
 use crate::support::Machines;
 
 pub(super) const NODES: [u64; 3] = [1, 2, 3];
@@ -101,8 +101,8 @@ pub(super) fn members() -> [(NodeId, String); 3] {
     NODES.map(|node| (NodeId(node), Network::address(NodeId(node))))
 }
 
-fn store<const BUILD: u8>(node: u64, files: &SimulatedStorage) -> StoreMachine<Ledger<BUILD>> {
-    StoreMachine::on_simulated_disk(NodeId(node), files).unwrap()
+fn store<const BUILD: u8>(node: u64, files: &SimulatedStorage) -> Observed<BUILD> {
+    Observed(StoreMachine::on_simulated_disk(NodeId(node), files).unwrap())
 }
 
 impl Site {

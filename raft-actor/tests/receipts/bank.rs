@@ -159,6 +159,7 @@ impl<const BUILD: u8> Sharded for Bank<BUILD> {
     }
 }
 
+/// Logs commands, like a store before its switch.
 pub(super) struct Tables<const BUILD: u8>;
 
 const EVENTS: FeedTable<Booking> = FeedTable::new("events", 50);
@@ -176,6 +177,7 @@ impl<const BUILD: u8> Store for Tables<BUILD> {
     type Output = Output<BUILD>;
     const TABLES: &[&dyn AnyTable] = &[&Self::ACCOUNTS, &EVENTS];
     const VERSION: u32 = Account::<BUILD>::VERSION;
+    const LOGS_ROWS: bool = false;
 
     fn apply(tables: &mut Transaction<'_>, at: Position, command: Command) -> StoreResult<Output<BUILD>> {
         let output = Self::account(tables)?.apply(at, command);
