@@ -73,6 +73,8 @@ mod stored {
         store::{self, AnyTable, Store, StoreResult, Table, Transaction},
     };
 
+    use super::SoldOut;
+
     store::tables! {
         const COUNT: Table<(), u64> = Table::new("count");
     }
@@ -89,6 +91,8 @@ mod stored {
         } -> u64 = deliver;
         /// Returns whether there was a row.
         Clear {} -> bool = clear;
+        /// Writes before it checks.
+        Sell { count: u64 } -> Result<(), SoldOut> = sell;
     }
 
     fn deliver(tables: &mut Transaction, _: Position, Deliver { count }: Deliver) -> StoreResult<u64> {
@@ -98,6 +102,12 @@ mod stored {
 
     fn clear(tables: &mut Transaction, _: Position, _: Clear) -> StoreResult<bool> {
         tables.remove(COUNT, &())
+    }
+
+    fn sell(tables: &mut Transaction, _: Position, Sell { count }: Sell) -> StoreResult<Result<(), SoldOut>> {
+        let stock: u64 = tables.get(COUNT, &())?.unwrap_or(0);
+        tables.insert(COUNT, &(), &stock.saturating_sub(count))?;
+        Ok(if count <= stock { Ok(()) } else { Err(SoldOut) })
     }
 
     pub(super) struct Stock;
@@ -111,8 +121,8 @@ mod stored {
             command.apply(tables, at)
         }
 
-        fn is_refusal(_: &Self::Output) -> bool {
-            false
+        fn is_refusal(output: &Output) -> bool {
+            output.is_err()
         }
     }
 }
@@ -160,6 +170,9 @@ async fn each_command_of_a_store_has_its_own_output() {
     let builder = store::builder::<stored::Stock>().settings(settings(directory.path(), &[]));
     let raft = builder.start().await.unwrap();
     a_retry_gets_the_first_output(&raft, stored::Deliver { count: 2 }).await;
+    for (count, expected) in [(9, Err(SoldOut)), (8, Ok(())), (1, Err(SoldOut))] {
+        assert_eq!(raft.call(stored::Sell { count }).await.unwrap(), expected);
+    }
     assert!(raft.call(stored::Clear {}).await.unwrap());
     assert!(!raft.call(stored::Clear {}).await.unwrap());
     raft.node().shutdown().await;
@@ -173,6 +186,12 @@ async fn each_command_of_a_shard_has_its_own_output() {
     assert_eq!(raft.call(Sell { count: 1 }).await.unwrap(), Err(SoldOut));
     a_retry_gets_the_first_output(&raft, Deliver { count: 2 }).await;
     raft.groups().shutdown().await;
+}
+
+#[test]
+fn only_an_output_that_is_an_err_counts_as_one() {
+    let outputs = [Output::Deliver(0), Output::Sell(Ok(())), Output::Sell(Err(SoldOut))];
+    assert_eq!(outputs.map(|it| it.is_err()), [false, false, true]);
 }
 
 /// A command of a program that keeps its enums. It takes only an even sum for its output.

@@ -15,6 +15,7 @@ mod queues;
 mod reads;
 mod replicas;
 mod tables;
+mod transactions;
 mod upgrade;
 
 use std::{collections::HashSet, error::Error, fs::File, path::Path, time::Duration};

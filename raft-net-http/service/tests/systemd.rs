@@ -74,6 +74,8 @@ impl Store for Orders {
     type Command = Order;
     type Output = ();
     const TABLES: &[&dyn AnyTable] = &[];
+    /// Only a logged command runs again at a start, and can make it slow.
+    const LOGS_ROWS: bool = false;
 
     fn apply(_: &mut Transaction, _: Position, _: Order) -> StoreResult<()> {
         apply();

@@ -14,7 +14,7 @@ use raft_service::{
     raft_actor::{
         Config, Encoding, LogId, LogIndex, Membership, Node, NodeId, Sessions, Term, WriteError,
         entry::{Entry, LogWrite, Payload},
-        internal::{Corrected, Correction, SharedMonitor, TableState},
+        internal::{Corrected, Correction, SharedMonitor, TableState, execution::Executed},
         runtime::{SharedRuntime, sleep},
         sessions::{SessionCommand, SessionId, SessionOutput},
         storage::LogStorage,
@@ -220,18 +220,41 @@ fn note(version: u32, old: Option<bool>, new: Option<bool>) -> Correction {
 }
 
 #[test]
-fn a_correction_and_its_replies_have_the_released_bytes() {
+fn a_correction_and_its_replies_have_the_released_bytes_before_and_after_the_switch() {
     simulate(1, async |site| {
-        site.start_all(0).await;
-        for (old, new, values) in
-            [(None, Some(true), b"\x00\x01\x01\xc3"), (Some(true), None, b"\x01\x01\xc3\x00")]
-        {
-            let (index, corrected) = site.node(1).submit(note(1, old, new)).await.unwrap();
-            site.wait(500).await;
-            let entry =
-                site.disks[&1].0.state().tail.iter().find(|it| it.id.index == index).cloned().unwrap();
-            let bytes = [&b"\x04\x07\x01\x0atoken 0123\x05notes\x01\x09"[..], values].concat();
-            assert_eq!((entry.payload, corrected), (Payload::Command(bytes.into()), Corrected::Done));
+        for node in [1, 2] {
+            // A log without a command would switch at once. This one waits for the report of node 3.
+            let command = SessionCommand::WithoutSession(0);
+            let command = Sessions::<StoreMachine<Club<1>>>::encode_command(&command).unwrap();
+            let payloads = [
+                Payload::Membership(Box::new(Membership::new(members()).unwrap())),
+                Payload::Command(command),
+            ];
+            let entry = |(number, payload)| Entry::new(LogId::new(Term(number), LogIndex(number)), payload);
+            let entries = Vec::from_iter((1..).zip(payloads).map(entry)).into();
+            let hard_state = Some(HardState { term: Term(2), voted_for: Some(NodeId(1)), fence: None });
+            let write = LogWrite { hard_state, entries, ..LogWrite::default() };
+            site.disks[&node].0.clone().write(&[write]).await.unwrap();
+            site.start::<1>(node).await;
+        }
+        for is_switched in [false, true] {
+            if is_switched {
+                site.start::<1>(3).await;
+            }
+            site.wait(3000).await;
+            for (old, new, values) in
+                [(None, Some(true), b"\x00\x01\x01\xc3"), (Some(true), None, b"\x01\x01\xc3\x00")]
+            {
+                let (index, corrected) = site.node(1).submit(note(1, old, new)).await.unwrap();
+                let entry: Entry =
+                    site.disks[&1].0.state().tail.iter().find(|it| it.id.index == index).cloned().unwrap();
+                let bytes = [&b"\x04\x07\x01\x0atoken 0123\x05notes\x01\x09"[..], values].concat();
+                assert_eq!(corrected, Corrected::Done);
+                match is_switched {
+                    true => assert_eq!(Executed::of(&entry).unwrap().request, bytes),
+                    false => assert_eq!(entry.payload, Payload::Command(bytes.into())),
+                }
+            }
         }
     });
     let replies = [0, 1, 2, 3, 4].map(|it| Corrected::of_reply(&SessionOutput::<()>::Opened(SessionId(it))));
@@ -263,30 +286,6 @@ fn each_node_logs_the_caller_of_a_correction_but_not_its_data() {
 }
 
 #[test]
-fn a_correction_waits_until_every_member_has_reported_its_release() {
-    simulate(1, async |site| {
-        for node in [1, 2] {
-            // A new cluster has the record from the start. The first leader of 0.1.6 begins with a no-op.
-            let payloads =
-                [Payload::Membership(Box::new(Membership::new(members()).unwrap())), Payload::Noop];
-            let entry = |(number, payload)| Entry::new(LogId::new(Term(number), LogIndex(number)), payload);
-            let entries = Vec::from_iter((1..).zip(payloads).map(entry)).into();
-            let hard_state = Some(HardState { term: Term(2), voted_for: Some(NodeId(1)), fence: None });
-            let write = LogWrite { hard_state, entries, ..LogWrite::default() };
-            site.disks[&node].0.clone().write(&[write]).await.unwrap();
-            site.start::<1>(node).await;
-        }
-        site.wait(3000).await;
-        assert!(site.node(1).create(1).await);
-        let error: WriteError = site.edit(1, 0, |user| user.edits += 1).await.unwrap_err();
-        assert!(error.to_string().contains("until every member has reported release 0.2.0"), "{error}");
-        site.start::<1>(3).await;
-        site.wait(3000).await;
-        assert_eq!(site.edit(1, 0, |user| user.edits += 1).await, Ok(Corrected::Done));
-    });
-}
-
-#[test]
 fn a_correction_needs_its_version_its_types_and_its_table() {
     simulate(1, async |site| {
         site.start_all(2).await;
@@ -311,12 +310,13 @@ fn a_correction_needs_its_version_its_types_and_its_table() {
 }
 
 #[test]
-fn the_cluster_skips_a_correction_after_which_an_index_or_the_deadline_panics() {
+fn a_correction_fails_if_an_index_panics_and_can_mend_a_row_on_which_the_deadline_panics() {
     simulate(1, async |site| {
         site.start_all(1).await;
-        for change in [|user: &mut User| user.edits = u64::MAX, |user: &mut User| user.email = "bug".into()] {
-            let error: WriteError = site.edit(1, 0, change).await.unwrap_err();
-            assert!(error.to_string().contains("the application has failed on this command"), "{error}");
+        let error: WriteError = site.edit(1, 0, |user| user.edits = u64::MAX).await.unwrap_err();
+        assert!(error.to_string().contains("the application has failed on this command"), "{error}");
+        for email in ["bug", "0@example.org"] {
+            assert_eq!(site.edit(1, 0, |user| user.email = email.into()).await, Ok(Corrected::Done));
             site.wait(3000).await;
         }
         assert_eq!(site.edit(2, 0, |user| user.edits += 1).await, Ok(Corrected::Done));

@@ -1,6 +1,6 @@
 //! The application of the mixed simulation, as a store.
 
-use std::sync::Arc;
+use std::{cell::Cell, sync::Arc};
 
 use bytes::Bytes;
 use raft_actor_testkit::simulation::{Report, mixed};
@@ -21,6 +21,11 @@ const BY_COUNT: Index<(u8, i64), String, (u8, i64)> =
 const STEADY: OutboxTable<(u8, i64)> = OutboxTable::named("steady", 100_000);
 const FLAKY: OutboxTable<(u8, i64)> = OutboxTable::named("flaky", 100_000);
 
+thread_local! {
+    /// Counts the calls of `apply` on all nodes. It is in the rows, so a second call gives other rows.
+    static CALLS: Cell<u64> = const { Cell::new(0) };
+}
+
 struct Counters<const HAS_OUTBOXES: bool>;
 
 impl<const HAS_OUTBOXES: bool> Store for Counters<HAS_OUTBOXES> {
@@ -33,7 +38,8 @@ impl<const HAS_OUTBOXES: bool> Store for Counters<HAS_OUTBOXES> {
     fn apply(tables: &mut Transaction, at: Position, (key, padding): (u8, Bytes)) -> StoreResult<i64> {
         let count = tables.get(COUNTS, &key)?.unwrap_or(0) + 1;
         tables.insert(COUNTS, &key, &count)?;
-        tables.insert(RECENT, &(key, count), &"x".repeat(300))?;
+        CALLS.set(CALLS.get() + 1);
+        tables.insert(RECENT, &(key, count), &format!("{:300}", CALLS.get()))?;
         tables.remove(RECENT, &(key, count - 20))?;
         for outbox in [STEADY, FLAKY].into_iter().filter(|_| mixed::has_events(&padding)) {
             tables.enqueue(outbox, at, &(key, count))?.expect("the outbox has room");
@@ -64,6 +70,7 @@ impl<const HAS_OUTBOXES: bool> StoreQueries for Counters<HAS_OUTBOXES> {
 }
 
 pub(crate) fn run(seed: u64) -> Result<(Report, mixed::Pairs), String> {
+    CALLS.set(0);
     let run = match seed >= mixed::FIRST_SEED_WITH_KEYS {
         true => mixed::run_with_store::<StoreMachine<Counters<true>>>,
         false => mixed::run_with_store::<StoreMachine<Counters<false>>>,

@@ -221,7 +221,7 @@ async fn damage_fails_no_command_and_an_intact_copy_continues_from_the_log() {
     assert!(refusal.contains("put an intact copy back"), "{refusal}");
     copy(&intact, &store);
     let raft = alone::<Shop>(data.path()).await.unwrap();
-    assert_eq!(raft.write(add(&name(50))).await.unwrap(), 3, "the failed write is in the log");
+    assert_eq!(raft.write(add(&name(50))).await.unwrap(), 2, "a run that meets damage is discarded");
     raft.node().shutdown().await;
 }
 

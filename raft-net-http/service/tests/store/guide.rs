@@ -162,23 +162,21 @@ fn a_simulated_store_survives_the_faults_of_its_disk() {
     assert_eq!(simulation.run(1), simulation.run(1));
 }
 
-/// Adds the index in a rolling upgrade. Without `WAITS`, it writes the index too early.
-struct Upgrade<const WAITS: bool>;
+/// Adds the index in a rolling upgrade. The new build writes it at once, without a version.
+struct Upgrade<const LOGS_ROWS: bool>;
 
-struct Build<const VERSION: u32, const WAITS: bool>;
+struct Build<const VERSION: u32, const LOGS_ROWS: bool>;
 
-impl<const VERSION: u32, const WAITS: bool> Store for Build<VERSION, WAITS> {
+impl<const VERSION: u32, const LOGS_ROWS: bool> Store for Build<VERSION, LOGS_ROWS> {
     type Command = (OrderId, Option<Order>);
     type Output = ();
     const TABLES: &[&dyn AnyTable] = if VERSION == 1 { &[&ORDERS] } else { Orders::TABLES };
     const VERSION: u32 = VERSION;
+    const LOGS_ROWS: bool = LOGS_ROWS;
 
-    fn apply(tables: &mut Transaction, at: Position, (id, order): Self::Command) -> StoreResult<()> {
-        if VERSION == 2 && !WAITS {
-            return put_order(tables, id, order);
-        }
+    fn apply(tables: &mut Transaction, _: Position, (id, order): Self::Command) -> StoreResult<()> {
         match order {
-            order if at.version >= 2 => put_order(tables, id, order),
+            order if VERSION == 2 => put_order(tables, id, order),
             Some(order) => tables.insert(ORDERS, &id, &order),
             None => tables.remove(ORDERS, &id).map(drop),
         }
@@ -189,8 +187,8 @@ impl<const VERSION: u32, const WAITS: bool> Store for Build<VERSION, WAITS> {
     }
 }
 
-impl<const WAITS: bool> Workload for Upgrade<WAITS> {
-    type Machine = Release<Standalone<Build<1, WAITS>>, Standalone<Build<2, WAITS>>>;
+impl<const LOGS_ROWS: bool> Workload for Upgrade<LOGS_ROWS> {
+    type Machine = Release<Standalone<Build<1, LOGS_ROWS>>, Standalone<Build<2, LOGS_ROWS>>>;
     type Query = &'static str;
     type Answer = usize;
 
@@ -220,7 +218,7 @@ impl<const WAITS: bool> Workload for Upgrade<WAITS> {
 }
 
 #[test]
-fn the_simulator_tells_a_right_upgrade_of_a_store_from_a_wrong_one() {
+fn a_changed_rule_splits_only_the_replicas_of_a_store_that_logs_commands() {
     store::simulation(Upgrade::<true>).check(1..=2);
     let failure = store::simulation(Upgrade::<false>).run(1).unwrap_err();
     assert_eq!(failure.violation.invariant, raft_actor_testkit::simulation::SAME_STATE);

@@ -19,7 +19,7 @@ const IDS: Sequence = Sequence::new("ids");
 const ODD: Index<u64, u64, u64> = VALUES.partial_index("odd", |_, value| (value % 2 == 1).then_some(*value));
 const UNIQUE: Index<u64, u64, u64> = VALUES.index("unique", |_, value| *value).unique().since(2);
 
-/// How many reads have compared the dropped index, have met the fill, and have compared the new index.
+/// How many reads have compared the old index in each build, and how many the new index.
 static READS: [AtomicU64; 3] = [const { AtomicU64::new(0) }; 3];
 
 struct Build<const VERSION: u32>;
@@ -38,9 +38,8 @@ impl<const VERSION: u32> Store for Build<VERSION> {
             tables.create(VALUES, &key, &key)?;
         }
         tables.remove(VALUES, &number)?;
-        // Only a ready index sees all duplicates.
-        let is_checked: bool = at.version >= 2 && tables.index(UNIQUE)?.is_ok();
-        let value: u64 = if is_checked { number * 7 % 3000 } else { 3000 + id };
+        // An earlier duplicate would delay the version.
+        let value: u64 = if at.version >= 2 { number * 7 % 3000 } else { 3000 + id };
         Ok(tables.insert(VALUES, &(number + 1), &value).is_ok())
     }
 
@@ -83,10 +82,11 @@ impl Workload for Upgrade {
             Release::Previous(store) => (store.view(), false),
             Release::Current(store) => (store.view(), true),
         };
-        let is_old: bool =
-            compare(&tables, ODD, |value| value % 2 == 1) || tables.scan(VALUES).first().unwrap().is_none();
-        let phase: usize =
-            if is_old { 0 } else { 1 + usize::from(is_current && compare(&tables, UNIQUE, |_| true)) };
+        let is_new: bool = tables.version().unwrap() >= 2;
+        let is_old: bool = compare(&tables, ODD, |value| value % 2 == 1);
+        assert!(is_old != is_new || tables.scan(VALUES).first().unwrap().is_none());
+        assert!(!is_new || compare(&tables, UNIQUE, |_| true), "the version has begun before its index");
+        let phase: usize = usize::from(is_current) + usize::from(is_new);
         READS[phase].fetch_add(1, Ordering::Relaxed);
         phase
     }

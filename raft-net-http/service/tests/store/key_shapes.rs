@@ -90,11 +90,13 @@ fn rows_without_a_shape_take_that_of_the_first_build_and_keep_their_digest() {
     let rows: &[u8] = b"\xC1store\xC1\x01\x0A\0\0\0notes\0\0\x80\0\0\x01\0\0\0\x07";
     let shapes: &[u8] = b"\x06\0\0\0\xF4\x8F\xBF\xBF\0\0\x4E\0\0\0\x82\xACis_inherited\xC3\xA6queues\x81\
         \xB9\xF4\x8F\xBF\xBFnotes\xF4\x8F\xBF\xBF(i8, String)\x83\xA6events\0\xA6source\xA3Set\xA7version\0";
-    let upgraded = restored::<First>(&[rows, &[0; 4]].concat()).unwrap();
+    let mut upgraded = restored::<First>(&[rows, &[0; 4]].concat()).unwrap();
     let bytes = snapshot(&upgraded);
     assert_eq!(bytes, [rows, shapes, &[0; 4]].concat());
     assert_names(&restored::<Notes<(u8, String)>>(&bytes).unwrap_err(), "(i8, String)", "(u8, String)");
 
+    // The first entry stores the version.
+    upgraded.advance_to(ClusterTime(0)).unwrap();
     let mut applied = Standalone::<First>::new();
     applied.apply_at(ClusterTime(0), true).unwrap();
     let [first, second] = [upgraded, applied].map(|it| it.digest().unwrap().compute().unwrap());

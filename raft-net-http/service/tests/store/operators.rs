@@ -243,7 +243,6 @@ fn an_upgrade_refuses_corrections_and_the_status_follows_its_new_unique_index() 
     site.write(json!({ "Register": [1100, 1001, 1100] }));
     site.write(json!({ "Register": [5000, 1, 5000] }));
     site.write(json!({ "Record": ["acme", 1, "x"] }));
-    FILL_WAITS.store(true, SeqCst);
     site.upgrade(3);
     for node in [1, 3] {
         let error = raftctl(&site.address(node), &["table", "delete", "users", "1"]).unwrap_err();
@@ -256,7 +255,7 @@ fn an_upgrade_refuses_corrections_and_the_status_follows_its_new_unique_index() 
     let status = |text: &str| eventually(|| site.raftctl(&["status"]).ok().filter(|it| it.contains(text)));
     let filling: String = status("The index `by_email` is filling, and has read ");
     FILL_WAITS.store(false, SeqCst);
-    assert!(filling.contains("`totals` is dropped, and 0 of its rows are removed so far."), "{filling}");
+    assert!(!filling.contains("`totals`"), "a drop waits for its version: {filling}");
 
     let blocked: String =
         status("The unique index `by_email` is not ready, because it has duplicates: 1002.");

@@ -266,7 +266,7 @@ async fn an_older_build_stores_no_capacity_for_a_version_that_it_does_not_know()
     let raft = super::alone::<Second<7>>(data.path()).await.unwrap();
     crate::sharded::until(async || raft.read(|it| it.room(Queues::<7>::OUTBOX).unwrap()).await.unwrap() == 7)
         .await;
-    let raised = raft.node().status().await.applied_index;
+    let raised = raft.node().status().await.membership_log_id.index;
     raft.node().shutdown().await;
     // The old build now applies the entry that raises the version.
     fs::remove_file(&file).and_then(|()| fs::write(&file, before)).unwrap();

@@ -137,8 +137,8 @@ async fn delete_installed_snapshot(has_old_log: bool) {
     let leader = cluster.node(cluster.leader().await).node();
     let command = raft_actor::sessions::SessionCommand::WithoutSession(add("apple"));
     let (written, _) = leader.write_with_id(command).await.unwrap();
-    // The database must end with the snapshot, so that has to include the receipt of the write.
-    crate::sharded::until(async || leader.status().await.applied_index > written.index).await;
+    // The database must end with the snapshot, so that has to include the write.
+    crate::sharded::until(async || leader.status().await.applied_index >= written.index).await;
     for id in (1..=3).filter(|id| *id != follower) {
         compact(cluster.node(id)).await;
     }

@@ -202,7 +202,7 @@ async fn a_command_fails_if_its_row_would_be_unreadable() {
     raft.write("readable".into()).await.unwrap();
     raft.write(String::new()).await.unwrap_err();
     let reason = raft.node().status().await.recent_apply_failure.unwrap();
-    assert!(reason.contains("cannot read back") && reason.contains("has skipped"), "{reason}");
+    assert!(reason.contains("cannot read back") && reason.contains("has changed nothing"), "{reason}");
     let text = raft.read(|tables| tables.get(TEXT, &())).await.unwrap().unwrap().unwrap().text;
     assert_eq!(text, "readable");
     raft.write("later".into()).await.unwrap();
@@ -261,7 +261,7 @@ async fn without_skips_such_a_command_stops_the_node() {
     let raft = super::start::<WithoutDefault>(settings).await.unwrap();
     raft.write(String::new()).await.unwrap_err();
     let reason = raft.node().stopped().await.unwrap();
-    assert!(reason.contains("cannot read back") && reason.contains("skip-command"), "{reason}");
+    assert!(reason.contains("cannot read back") && reason.contains("`skip_panics` is off"), "{reason}");
 }
 
 #[tokio::test]

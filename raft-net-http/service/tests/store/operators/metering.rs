@@ -15,7 +15,6 @@ use std::{
 use raft_harness::any_program::raftctl;
 use raft_service::{
     Position, Settings,
-    raft_actor::internal::is_first_application,
     store::{self, AnyTable, FeedTable, Index, Sequence, Store, StoreResult, Table, Transaction},
     testing::Cluster,
 };
@@ -60,7 +59,7 @@ const NEWS: FeedTable<i64> = FeedTable::new("news", 10);
 pub(super) static FILL_WAITS: AtomicBool = AtomicBool::new(false);
 
 fn email_of(id: u32, email: &str) -> String {
-    while id == 0 && is_first_application() && FILL_WAITS.load(SeqCst) {
+    while id == 0 && FILL_WAITS.load(SeqCst) {
         thread::sleep(Duration::from_millis(10));
     }
     email.to_owned()
@@ -109,7 +108,11 @@ impl<const VERSION: u32> Store for Meter<VERSION> {
 }
 
 async fn serve<const VERSION: u32>(settings: Settings) -> Result<(), Box<dyn Error>> {
+    // A start also calls the function of the index. The fill begins only once the last new node serves.
+    let hold_fill = |waits: bool| _ = (VERSION == 2).then(|| FILL_WAITS.store(waits, SeqCst));
+    hold_fill(false);
     let raft = store::builder::<Meter<VERSION>>().settings(settings).start().await?;
+    hold_fill(true);
     tokio::spawn(raft.with_client_routes().serve(|_| {}));
     Ok(())
 }
