@@ -52,6 +52,7 @@ mod replaced_peers;
 mod replay;
 mod restarts;
 mod restored_ids;
+mod rows;
 mod runtime;
 mod scripts;
 mod serde_types;

@@ -1,0 +1,127 @@
+//! A store that logs rows: the leader runs each command, and each node writes its result.
+
+mod chain;
+mod random;
+mod retries;
+mod site;
+mod switch;
+
+use std::time::Duration;
+
+use futures_util::future::join;
+use raft_actor::{Consistency, MembershipChange, NodeId, sessions::SessionCommand};
+
+use self::{
+    chain::{Command, End},
+    site::{NEW, added, on_site},
+};
+
+fn slow(id: u64, millis: u64) -> Command {
+    Command { millis, ..End::Keep.of(id) }
+}
+
+#[test]
+fn a_run_is_repeated_if_a_membership_has_taken_its_place() {
+    on_site(1, async |site| {
+        let [leader, ..] = site.begin::<NEW>().await;
+        let change = async {
+            site.wait(20).await;
+            let change = MembershipChange::new().add_learner(NodeId(9), "nowhere");
+            site.servers[&leader].any().change_membership(change).await.unwrap()
+        };
+        let (written, membership) = join(site.keyed(leader, slow(1, 100)), change).await;
+        assert!(added(written).at > membership);
+        assert_eq!((site.ids().await, site.history.lock().unwrap().refused_runs), (vec![1], 1));
+    });
+}
+
+#[test]
+fn a_run_that_a_failed_transfer_has_refused_leaves_no_rows() {
+    on_site(2, async |site| {
+        let [leader, target, _] = site.begin::<NEW>().await;
+        let server = &site.servers[&leader];
+        let transfer = async {
+            site.wait(20).await;
+            site.network.partition(NodeId(leader), NodeId(target));
+            server.any().transfer_leadership(Some(NodeId(target))).await.unwrap_err();
+            site.network.heal();
+        };
+        added(join(server.send(SessionCommand::WithoutSession(slow(1, 100))), transfer).await.0);
+        assert_eq!((site.ids().await, site.history.lock().unwrap().refused_runs), (vec![1], 1));
+    });
+}
+
+#[test]
+fn a_new_leader_runs_commands_on_the_rows_of_its_whole_log() {
+    on_site(3, async |site| {
+        let [leader, ..] = site.begin::<NEW>().await;
+        // Both followers store the entry, but never hear of its commit.
+        site.network.delay(Duration::from_millis(40)..=Duration::from_millis(40));
+        let (server, wait) = (site.servers[&leader].clone(), Box::pin(site.wait(60)));
+        drop(futures_util::future::select(server.send_keyed(1, End::Keep.of(1)), wait).await);
+        site.crash(leader);
+        while site.leader().await.is_none() {
+            site.wait(5).await;
+        }
+        site.add(site.leader().await.unwrap(), 2).await;
+        assert_eq!(site.ids().await, [1, 2]);
+    });
+}
+
+#[test]
+fn the_rows_of_a_deposed_leader_reach_no_reader_and_no_later_run() {
+    on_site(4, async |site| {
+        let [leader, first, second] = site.begin::<NEW>().await;
+        let server = &site.servers[&leader];
+        [first, second].into_iter().for_each(|node| site.network.partition(NodeId(leader), NodeId(node)));
+        let read = async {
+            site.wait(100).await;
+            server.links(Consistency::Local, 9).await.unwrap().len()
+        };
+        let (written, links) = join(server.send(SessionCommand::WithoutSession(slow(1, 0))), read).await;
+        assert_eq!((written.is_err(), links), (true, 1));
+        site.add(first, 2).await;
+        site.network.heal();
+        site.wait(2000).await;
+        let other = site.leader().await.unwrap();
+        site.servers[&other].any().transfer_leadership(Some(NodeId(leader))).await.unwrap();
+        site.add(leader, 3).await;
+        assert_eq!(site.ids().await, [2, 3]);
+    });
+}
+
+#[test]
+fn the_write_of_a_leader_task_enters_the_log_only_in_its_own_term() {
+    on_site(5, async |site| {
+        let [leader, other, _] = site.begin::<NEW>().await;
+        site.servers[&leader].send_while_leading(slow(0, 250));
+        site.wait(5).await;
+        for (from, to) in [(leader, other), (other, leader)] {
+            site.servers[&from].any().transfer_leadership(Some(NodeId(to))).await.unwrap();
+            site.wait(20).await;
+        }
+        let chain = site.chain().await;
+        let [_, link] = chain[..] else { panic!("{chain:?}") };
+        assert_eq!((link.id, site.history.lock().unwrap().refused_runs), (link.at.term.0, 1));
+    });
+}
+
+#[test]
+fn a_command_that_keeps_no_changes_leaves_none_for_the_next_one() {
+    on_site(6, async |site| {
+        let [leader, ..] = site.begin::<NEW>().await;
+        let ends = [End::Keep, End::Refuse, End::Retry, End::Duplicate, End::Panic, End::Keep];
+        futures_util::future::join_all((1..).zip(ends).map(|(id, end)| site.keyed(leader, end.of(id)))).await;
+        assert_eq!(site.ids().await, [1, 6]);
+    });
+}
+
+#[test]
+fn a_deadline_fires_once_although_its_leader_has_crashed() {
+    on_site(7, async |site| {
+        let [leader, ..] = site.begin::<NEW>().await;
+        added(site.keyed(leader, End::Schedule.of(1)).await);
+        site.restart::<NEW>(leader).await;
+        assert_eq!(site.ids().await, [1, 0]);
+    });
+}
