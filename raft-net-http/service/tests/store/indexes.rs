@@ -8,9 +8,11 @@ use std::{
 use raft_actor_testkit::{
     Release, seeds,
     simulation::{Chance, FaultKind, Faults, Operation, Workload},
+    stored::OwnDatabase,
 };
 use raft_service::{
     Position,
+    raft_actor::internal::TableState,
     store::{self, AnyTable, Index, Sequence, Standalone, Store, StoreResult, Table, Transaction, View},
 };
 
@@ -19,7 +21,7 @@ const IDS: Sequence = Sequence::new("ids");
 const ODD: Index<u64, u64, u64> = VALUES.partial_index("odd", |_, value| (value % 2 == 1).then_some(*value));
 const UNIQUE: Index<u64, u64, u64> = VALUES.index("unique", |_, value| *value).unique().since(2);
 
-/// How many reads have compared the old index in each build, and how many the new index.
+/// How many reads have compared the old index before the fill, the old index during it, and the new index.
 static READS: [AtomicU64; 3] = [const { AtomicU64::new(0) }; 3];
 
 struct Build<const VERSION: u32>;
@@ -63,7 +65,7 @@ struct Upgrade;
 impl Workload for Upgrade {
     type Machine = Release<Standalone<Build<1>>, Standalone<Build<2>>>;
     type Query = ();
-    type Answer = usize;
+    type Answer = bool;
 
     fn previous_machine(&self) -> Option<Self::Machine> {
         Some(Release::Previous(Standalone::new()))
@@ -77,18 +79,20 @@ impl Workload for Upgrade {
         if chance.once_in(8) { Operation::Read(()) } else { Operation::Write(chance.below(3000)) }
     }
 
-    fn read(store: &Self::Machine, (): &()) -> usize {
-        let (tables, is_current) = match store {
-            Release::Previous(store) => (store.view(), false),
-            Release::Current(store) => (store.view(), true),
+    fn read(store: &Self::Machine, (): &()) -> bool {
+        let (tables, monitor) = match store {
+            Release::Previous(store) => (store.view(), OwnDatabase::monitor(store)),
+            Release::Current(store) => (store.view(), OwnDatabase::monitor(store)),
         };
         let is_new: bool = tables.version().unwrap() >= 2;
         let is_old: bool = compare(&tables, ODD, |value| value % 2 == 1);
         assert!(is_old != is_new || tables.scan(VALUES).first().unwrap().is_none());
         assert!(!is_new || compare(&tables, UNIQUE, |_| true), "the version has begun before its index");
-        let phase: usize = usize::from(is_current) + usize::from(is_new);
+        let is_filling: bool =
+            monitor.unwrap().tables().iter().any(|it| matches!(it.state, TableState::Filling { .. }));
+        let phase: usize = if is_new { 2 } else { usize::from(is_filling) };
         READS[phase].fetch_add(1, Ordering::Relaxed);
-        phase
+        is_new
     }
 }
 
