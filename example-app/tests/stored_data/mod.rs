@@ -2,11 +2,13 @@
 
 mod club;
 mod database;
+mod desks;
 mod encodings;
 mod first_layout;
 mod handover;
 mod indexes;
 mod later_versions;
+mod logged_rows;
 mod machines;
 mod orders;
 mod programs;
@@ -21,7 +23,7 @@ use std::{collections::BTreeMap, fs, path::Path};
 use crc_fast::CrcAlgorithm;
 use tempfile::TempDir;
 
-const CHECKSUMS: [(&str, u32); 40] = [
+const CHECKSUMS: [(&str, u32); 41] = [
     ("eighth-handover", 0x234d_1935),
     ("eighth-indexes", 0xc5cf_9e0d),
     ("eighth-plain", 0xe466_7ec6),
@@ -39,6 +41,7 @@ const CHECKSUMS: [(&str, u32); 40] = [
     ("fourth-store", 0xc8ea_a3ab),
     ("fourth-tables", 0xc350_27d5),
     ("later-versions", 0x02ab_301f),
+    ("ninth-rows", 0xbde8_f44f),
     ("restored-shards", 0x66ce_3537),
     ("second-database", 0xdf4e_15a9),
     ("second-shards", 0x458d_1cbe),
