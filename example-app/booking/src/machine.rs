@@ -151,7 +151,7 @@ impl Store for Rooms {
     }
 }
 
-/// Until all indexes are ready, an earlier release can lead again, and needs the old tables to match the rows.
+/// Until all indexes are ready, an earlier release can lead again. Its old tables must then match the rows.
 fn require_indexes(tables: &View) -> StoreResult<()> {
     _ = (tables.index(BY_ROOM)??, tables.index(BY_CUSTOMER)??, tables.index(BY_DEADLINE)??);
     Ok(())

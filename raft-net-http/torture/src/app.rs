@@ -26,7 +26,7 @@ pub const FORM_VARIABLE: &str = "TEST_APP_FORM";
 pub const WEBHOOK_VARIABLE: &str = "TEST_APP_WEBHOOK";
 pub(crate) const LOGIN_VARIABLE: &str = "TEST_APP_LOGIN";
 pub(crate) const BUILD_VARIABLE: &str = "TEST_APP_BUILD";
-/// Lets a store extend its [`chain`]. Without it, `apply` is deterministic, as an upgrade from 0.2.0 requires.
+/// Lets a store extend its [`chain`]. Without it, `apply` is deterministic, as an upgrade from 0.2.0 needs.
 pub(crate) const CHAIN_VARIABLE: &str = "TEST_APP_CHAIN";
 
 /// The message of the only panic that a node may log.
