@@ -50,7 +50,19 @@ step_upgrade() {
 
 # follow_changelog DIRECTORY: applies the upgrade steps of CHANGELOG.md to the programs of the baseline.
 follow_changelog() {
-    :
+    # Each store says which outputs are refusals. No program calls `try_insert`, or names `Duplicate`.
+    local file refuses
+    while read -r file refuses; do
+        sed -i -E "s/^ *impl (store::)?Store for .*/&\nfn is_refusal(output: \&Self::Output) -> bool { $refuses }/" \
+            "$1/$file"
+    done <<'END'
+docs/examples/store.rs let () = output; false
+example-app/template/src/machine.rs matches!(output, Output::Taken | Output::NotHeld)
+example-app/booking/src/machine.rs output.is_err()
+example-app/booking/src/machine/tests.rs output.is_err()
+example-app/booking/tests/earlier/by_hand.rs output.is_err()
+example-app/booking/tests/earlier/by_hand/both.rs output.is_err()
+END
 }
 
 # create_old_workspace DIRECTORY: this workspace, with the book and the example services of the baseline.
