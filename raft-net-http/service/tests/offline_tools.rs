@@ -6,6 +6,7 @@ mod edits;
 mod erased_copies;
 mod exports;
 mod house;
+mod logged_rows;
 mod replays;
 mod scenes;
 mod texts;

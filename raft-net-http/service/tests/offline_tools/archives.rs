@@ -102,7 +102,7 @@ async fn record<S: 'static, M: Auction>(
 async fn a_fixed_build_skips_a_command_also_if_the_replay_stops_before_the_decision() {
     let folder = Folder::new();
     let ([first, ..], backups) =
-        (record(&folder, store::builder::<Disk<true>>(), "a").await, folder.path("backups"));
+        (record(&folder, store::builder::<Disk<true, false>>(), "a").await, folder.path("backups"));
     let replay = |flags: &[&str]| store::builder::<Disk>().run(&[&["replay", &backups], flags].concat());
     assert_eq!(results(&replay(&[]).unwrap()), json!([null, null, true, "25", "a"]));
     let skipped = values(&replay(&[]).unwrap())[2]["index"].as_u64().unwrap();

@@ -295,17 +295,19 @@ pub(super) const LOTS: Table<String, Lot<Price>> = Table::new("lots");
 pub(super) const CHANGES: FeedTable<Effect> = FeedTable::new("changes", 1000);
 pub(super) const EFFECTS: OutboxTable<Effect> = OutboxTable::new("effects", 1000);
 
-pub(super) struct Disk<const HAS_BUG: bool = false>;
+/// Without `LOGS_ROWS`, it logs commands, like release 0.2.0.
+pub(super) struct Disk<const HAS_BUG: bool = false, const LOGS_ROWS: bool = true>;
 
 pub(super) fn lots(tables: &View) -> StoreResult<BTreeMap<String, Lot<Price>>> {
     tables.range(LOTS, ..)?.collect()
 }
 
-impl<const HAS_BUG: bool> Store for Disk<HAS_BUG> {
+impl<const HAS_BUG: bool, const LOGS_ROWS: bool> Store for Disk<HAS_BUG, LOGS_ROWS> {
     type Command = Command;
     type Output = Output;
     const TABLES: &[&dyn AnyTable] = &[&LOTS, &CHANGES, &EFFECTS];
     const VERSION: u32 = 3;
+    const LOGS_ROWS: bool = LOGS_ROWS;
 
     fn apply(tables: &mut Transaction, at: Position, command: Command) -> StoreResult<Output> {
         match command {

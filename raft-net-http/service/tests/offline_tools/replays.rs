@@ -89,7 +89,8 @@ async fn finds_the_bug<S: 'static, M: Auction, P: Program>(
 #[tokio::test]
 async fn a_replay_names_the_first_failing_command_and_undoes_a_mistake() {
     finds_the_bug(house::<u64>, house::<Buggy>, true).await;
-    finds_the_bug(store::builder::<Disk>, store::builder::<Disk<true>>, false).await;
+    // The last build could log rows, but must still run these commands.
+    finds_the_bug(store::builder::<Disk<false, false>>, store::builder::<Disk<true>>, false).await;
 }
 
 async fn begins_at_the_oldest_state<S: 'static, M: Auction>(good: fn() -> ServiceBuilder<S, M>, left: usize) {

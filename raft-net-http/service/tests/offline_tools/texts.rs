@@ -118,7 +118,7 @@ fn an_error_names_the_line_and_the_field() {
         (r#"[5,"Erased"]"#, r#"[9,"Erased"]"#, &["line 7", "the event 9 needs a higher number"]),
         (r#""dropped":0"#, r#""dropped":9"#, &["the event 9 needs a higher number"]),
         (r#"{"end":true}"#, "", &["may be incomplete"]),
-        (r#""format":1"#, r#""format":5,"more":1"#, &["line 1", "format 5"]),
+        (r#""format":1"#, r#""format":6,"more":1"#, &["line 1", "format 6"]),
         (r#""version":2"#, r#""version":3"#, &["line 1", "needs version 3"]),
         (r#""index":10"#, r#""index":0"#, &["line 1", "at least 1"]),
     ];

@@ -1,0 +1,213 @@
+//! The subcommands for a store that logs rows.
+
+use raft_service::{
+    ClusterTime, Position,
+    raft_actor::backup::BackupReader,
+    store::{self, AnyTable, Store, StoreResult, Table, Transaction, View},
+};
+use serde_json::json;
+
+use super::{house::*, *};
+
+/// Returns the lines of a replay, and its summary.
+fn replay(program: impl Program, arguments: &[&str]) -> (Vec<Value>, Result<String, String>) {
+    let mut out = Vec::new();
+    let result = program.run_with(&[&["replay"], arguments].concat(), &mut out);
+    (values(str::from_utf8(&out).unwrap()), result)
+}
+
+fn split(parts: u64) -> Command {
+    Command::Split { lot: "vase".to_owned(), parts }
+}
+
+/// It has no feed and no outbox, and its lots have the type `V`.
+struct Stranger<V>(V);
+
+impl<V: PartialEq + serde::Serialize + serde::de::DeserializeOwned + 'static> Store for Stranger<V> {
+    type Command = ();
+    type Output = ();
+    const TABLES: &[&dyn AnyTable] = &[&Table::<String, V>::new("lots")];
+    const VERSION: u32 = 3;
+
+    fn apply(_: &mut Transaction, _: Position, (): ()) -> StoreResult<()> {
+        panic!("this build runs no command")
+    }
+
+    fn is_refusal((): &()) -> bool {
+        false
+    }
+}
+
+#[tokio::test]
+async fn a_replay_lists_each_command_and_each_fire_with_its_rows_in_any_build() {
+    let folder = Folder::new();
+    let raft = folder.start(store::builder::<Disk<true>>(), "data", &[]).await;
+    for command in [open("vase", LONG), bid("vase", "a", 100)] {
+        raft.write(command).await.unwrap();
+    }
+    for _retry in 0..2 {
+        write_as(&raft, 1, bid("vase", "b", 200)).await;
+    }
+    raft.write(split(0)).await.unwrap_err();
+    raft.write(open("clock", 1)).await.unwrap();
+    raft.wait_for(|tables| lots(tables).unwrap()["clock"].closes.is_none().then_some(())).await.unwrap();
+    raft.node().shutdown().await;
+
+    let data = folder.path("data");
+    let (lines, summary) = replay(store::builder::<Disk>(), &[&data]);
+    assert!(summary.unwrap().starts_with("applied 5 commands"));
+    let [_, _, outbid, failed, _, fire, _digest] = &lines[..] else { panic!("{lines:?}") };
+    let event =
+        |table: &str| json!({"table": table, "key": outbid["index"], "value": {"Outbid": {"user": "a"}}});
+    let [change, effect, lot] = &outbid["rows"].as_array().unwrap()[..] else { panic!("{outbid}") };
+    assert_eq!([change, effect], [&event("changes"), &event("effects")]);
+    assert_eq!(
+        [&outbid["output"], &lot["table"], &lot["key"], &lot["value"]["bidder"]],
+        ["a", "lots", "vase", "b"]
+    );
+    assert_eq!(failed, &json!({"index": failed["index"], "command": split(0), "failed": true, "rows": []}));
+    assert!(
+        fire["fire"] == true && fire.get("command").is_none() && fire["rows"][0]["key"] == "clock",
+        "{fire}"
+    );
+
+    let (theirs, summary) = replay(store::builder::<Stranger<Lot<Price>>>(), &[&data]);
+    assert!(summary.unwrap().starts_with("applied 5 commands"));
+    let rows = theirs[2]["rows"].as_array().unwrap();
+    let is_event = |row: &&Value| row["value"] == change["value"] && row["key"]["$bytes"].is_string();
+    assert!(rows.iter().filter(is_event).count() == 2 && rows.last() == Some(lot), "{rows:?}");
+
+    let (undecodable, summary) = replay(store::builder::<Stranger<bool>>(), &[&data]);
+    assert_eq!(undecodable, theirs[..6]);
+    let summary = summary.unwrap();
+    assert!(summary.starts_with("warning: ") && summary.contains("`lots`"), "{summary}");
+}
+
+const TOTAL: Table<(), u64> = Table::new("total");
+
+/// Adds `FACTOR` times the command, and panics for the factor 0. The command 0 erases its own output.
+struct Adder<const FACTOR: u64>;
+
+impl<const FACTOR: u64> Store for Adder<FACTOR> {
+    type Command = u64;
+    type Output = u64;
+    const TABLES: &[&dyn AnyTable] = &[&TOTAL];
+
+    fn apply(tables: &mut Transaction, _: Position, number: u64) -> StoreResult<u64> {
+        assert!(FACTOR > 0, "the factor is 0");
+        let total = tables.get(TOTAL, &())?.unwrap_or(0) + if number > 1 { FACTOR * number } else { number };
+        tables.insert(TOTAL, &(), &total).map(|()| total)
+    }
+
+    fn is_refusal(_: &u64) -> bool {
+        false
+    }
+
+    fn erased_outputs(number: &u64) -> Option<impl Fn(&u64) -> bool> {
+        (*number == 0).then_some(|_: &u64| true)
+    }
+
+    fn next_deadline(tables: &View) -> StoreResult<Option<ClusterTime>> {
+        Ok(tables.get(TOTAL, &())?.filter(|total| *total == 1).map(|_| ClusterTime(0)))
+    }
+
+    fn fire(tables: &mut Transaction, _: Position) -> StoreResult<()> {
+        tables.insert(TOTAL, &(), &100)
+    }
+}
+
+#[tokio::test]
+async fn a_rehearsal_runs_the_commands_again() {
+    let folder = Folder::new();
+    let raft = folder.start(store::builder::<Adder<1>>(), "data", &[]).await;
+    raft.write(1).await.unwrap();
+    raft.wait_for(|tables| tables.get(TOTAL, &()).unwrap().filter(|it| *it == 100)).await.unwrap();
+    assert_eq!([raft.write(5).await.unwrap(), raft.write(0).await.unwrap()], [105, 105]);
+    raft.node().shutdown().await;
+    let (data, file) = (folder.path("data"), folder.path("old.jsonl"));
+    let old = store::builder::<Adder<0>>().run(&["replay", &data]).unwrap();
+    assert_eq!([&values(&old)[1]["fire"], &values(&old)[3]["gone"]], [true, true]);
+    fs::write(&file, &old).unwrap();
+
+    let against = [&*data, "--against", &file];
+    let (lines, summary) = replay(store::builder::<Adder<1>>(), &against);
+    let summary = summary.unwrap();
+    assert!(lines.is_empty() && summary.ends_with("all 2 commands have the same results"), "{summary}");
+    let (lines, result) = replay(store::builder::<Adder<2>>(), &against);
+    assert_refused(result, &["1 of 2 commands"]);
+    let (index, rows) = (&values(&old)[2]["index"], json!([{"table": "total", "key": [], "value": 110}]));
+    assert_eq!(
+        lines,
+        [json!({"index": index, "command": 5, "output": 110, "before": {"output": 105}, "rows": rows})]
+    );
+    assert_eq!(replay(store::builder::<Adder<2>>(), &[&data, "--new-version"]).0[2]["output"], 110);
+    for arguments in [&against[..], &[&data, "--new-version"]] {
+        assert_refused(replay(store::builder::<Adder<0>>(), arguments).1, &[", 1, fails", "the factor is 0"]);
+    }
+}
+
+#[tokio::test]
+async fn a_backup_from_either_side_of_the_switch_restores() {
+    let (folder, address) = (Folder::new(), crate::ports::reserve().to_string());
+    let flags = [("address", &*address), ("members", &format!("1={address}"))];
+    let logs_rows = |name: &str| {
+        BackupReader::new(File::open(folder.path(name)).unwrap())
+            .unwrap()
+            .header()
+            .snapshot
+            .membership
+            .logs_rows()
+    };
+    let old = folder.start(store::builder::<Disk<false, false>>(), "data", &flags).await;
+    for command in [open("vase", LONG), bid("vase", "a", 100), bid("vase", "b", 200)] {
+        old.write(command).await.unwrap();
+    }
+    old.node().shutdown().await;
+    drop(old);
+    let new = folder.start(store::builder::<Disk>(), "data", &flags).await;
+    while !new.node().membership().await.logs_rows() {
+        tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+    }
+    for command in [bid("vase", "c", 300), bid("vase", "d", 400)] {
+        new.write(command).await.unwrap();
+    }
+    new.node().shutdown().await;
+
+    let data = folder.path("data");
+    let lines = replay(store::builder::<Disk>(), &[&data]).0;
+    assert_eq!(
+        Vec::from_iter(lines[..5].iter().map(|it| it["rows"].is_array())),
+        [false, false, false, true, true]
+    );
+    let index = |line: usize| lines[line]["index"].as_u64().unwrap();
+    // These include the entries around the switch, and the first tick.
+    for until in index(2)..=index(4) {
+        let name = format!("until-{until}");
+        let arguments = [&*data, "--until", &until.to_string(), "--out", &folder.path(&name)];
+        replay(store::builder::<Disk>(), &arguments).1.unwrap();
+        let bidder = ["a", "b", "c"][[index(2), index(3)].iter().filter(|it| **it < until).count()];
+        let raft = folder.restore(store::builder::<Disk>(), &name).await;
+        assert_eq!(raft.write(bid("vase", "e", 500)).await.unwrap().as_deref(), Some(bidder));
+        assert!(raft.node().membership().await.logs_rows());
+        raft.node().shutdown().await;
+    }
+    assert_eq!([index(2), index(4)].map(|until| logs_rows(&format!("until-{until}"))), [false, true]);
+}
+
+#[tokio::test]
+async fn an_export_has_format_5_only_if_it_has_a_conflict() {
+    let (folder, text, program) = (Folder::new(), include_str!("store-5.jsonl"), store::builder::<Disk>);
+    let again = |text: &str, name| program().run(&["export", &folder.import(program(), text, name).unwrap()]);
+    assert_eq!(again(text, "conflict").unwrap(), text);
+    let skipped = text.replace(r#""conflict""#, r#""skipped""#);
+    assert_eq!(again(&skipped, "skipped").unwrap(), skipped.replace(r#""format":5"#, r#""format":4"#));
+
+    let conversion = raft_service::Conversion::from_store::<Disk>(folder.path("conflict")).unwrap();
+    let effects = conversion.0.outbox(EFFECTS).unwrap();
+    conversion.1.into_memory(folder.path("memory"), House::<Price> { effects, ..House::default() }).unwrap();
+    let export = house::<Price>().run(&["export", &folder.path("memory")]).unwrap();
+    assert!(
+        export.contains(r#""format":5"#) && export.contains(r#""sequence":1,"conflict":true"#),
+        "{export}"
+    );
+}
