@@ -418,8 +418,8 @@ impl Replay<'_> {
         Ok(commands)
     }
 
-    /// Checks that this build can read the final state, and prints its digest. Any build can list logged rows,
-    /// so one that it can't decode causes only the returned warning, except in a rehearsal.
+    /// Checks that this build can read the final state, and prints its digest. Any build can list logged
+    /// rows, so one that it can't decode causes only the returned warning, except in a rehearsal.
     fn finish(&mut self, group: Option<GroupId>, replayer: &mut Replayer) -> Result<Option<String>> {
         let only_lists: bool = replayer.contained().membership.logs_rows() && !self.options.is_rehearsal();
         let digest: Result<Option<u64>, String> = replayer.digest();
