@@ -5,6 +5,7 @@
 //! would not be possible for times.
 
 mod append;
+mod booking;
 mod cluster;
 mod commit;
 mod frame;
@@ -14,11 +15,14 @@ mod record;
 mod report;
 mod valgrind;
 
-/// The store of the example application and the wire format, included as source files. So this program does
+/// The stores of the example applications and the wire format, included as source files. So this program does
 /// not need to build the web server and the command line in the same crates.
 #[path = "../../../src/store/mod.rs"]
 #[allow(dead_code, unused_imports, unreachable_pub, reason = "this program uses only a part of it")]
-mod store;
+mod kv;
+#[path = "../../../booking/src/machine.rs"]
+#[allow(dead_code, reason = "this program uses only a part of it")]
+mod rooms;
 #[path = "../../../../raft-net-http/src/wire/mod.rs"]
 #[allow(dead_code, unused_imports, unreachable_pub, reason = "this program uses only a part of it")]
 mod wire;
@@ -26,6 +30,10 @@ mod wire;
 use std::{env, process::ExitCode};
 
 use operations::Operation;
+// The names that `rooms` imports from raft-service.
+use raft_actor::{ClusterTime, Position};
+use raft_storage_file::store::{self, StoreError as Error};
+extern crate self as raft_service;
 
 const USAGE: &str = "\
 Counts the instructions of important operations with valgrind, and compares them with the recorded counts.

@@ -9,7 +9,7 @@ use raft_actor::{
 
 use crate::{
     operations::check,
-    store::{Command, Put, Store},
+    kv::{Command, Put, Store},
 };
 
 /// The number of different keys.

@@ -21,7 +21,8 @@ pub(crate) fn count(operation: &Operation) -> Result<u64, String> {
     let difference = with
         .checked_sub(without)
         .ok_or_else(|| format!("{}: the longer run needed fewer instructions", operation.name))?;
-    Ok(difference.div_ceil(operation.counted))
+    let part: u64 = operation.without.and_then(Operation::named).map_or(Ok(0), |part| count(&part))?;
+    Ok(difference.div_ceil(operation.counted).saturating_sub(part))
 }
 
 fn start(operation: &Operation, times: u64) -> Result<Child, String> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::store::{
+use super::super::{
     Command, Compact, Compare, CompareTarget, Comparison, DeleteRange, DeleteRangeReply, KeyValue, Operation,
     Put, PutReply, Range, RangeReply, Reply, Response, StoreError, Txn, TxnReply, command::nested,
 };
