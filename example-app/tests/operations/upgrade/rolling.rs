@@ -3,7 +3,7 @@
 use std::{fs, process::Command, time::Duration};
 
 use raft_actor::{Role, shards::shard_of};
-use raft_actor_client::NodeStatus;
+use raft_actor_client::{NodeStatus, Operator};
 use raft_harness::{mock, wait_for};
 use raft_net_http::run::EXIT_WITH_PARENT;
 use serde_json::{Value, json};
@@ -28,6 +28,12 @@ const COUNTER: &str = "session";
 /// The number of shards in the test application.
 const SHARDS: u32 = 4;
 
+/// `Store::VERSION` of the test application.
+const STORE_VERSION: u32 = 2;
+
+/// What each node logs at the switch of a store.
+const SWITCHED: &str = "the store logs rows";
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Form {
     Plain,
@@ -50,6 +56,10 @@ struct Upgrade<'a> {
     /// The headers that name the session.
     session: Vec<(&'static str, String)>,
     session_writes: usize,
+    /// The setting of the nodes that start next.
+    version_max: Option<u32>,
+    /// The last scheduled backup before the switch of a store.
+    backup_before_switch: Option<String>,
 }
 
 impl Upgrade<'_> {
@@ -64,6 +74,8 @@ impl Upgrade<'_> {
             next_group: 3,
             session: Vec::new(),
             session_writes: 0,
+            version_max: None,
+            backup_before_switch: None,
         };
         (1..=3).for_each(|node| upgrade.spawn(node, BASELINE));
         repeat(&upgrade.cluster, "init");
@@ -95,10 +107,14 @@ impl Upgrade<'_> {
         // The old release opens the log, the snapshots and the database of the new one.
         self.restart(3, "TERM", BASELINE);
         self.use_mixed_cluster(3, 2);
-        for node in [1, 3] {
-            self.restart(node, "TERM", Release::New);
-            self.write_with_leader(node);
+        self.restart(1, "TERM", Release::New);
+        self.write_with_leader(1);
+        if self.form == Form::Stored {
+            self.switch_with(3);
+        } else {
+            self.restart(3, "TERM", Release::New);
         }
+        self.write_with_leader(3);
         (1..=3).for_each(|node| self.cluster.kill(node));
         (1..=3).for_each(|node| self.spawn(node, Release::New));
         self.wait_until_healthy();
@@ -106,6 +122,52 @@ impl Upgrade<'_> {
         self.lose_disk(2, 1);
         (1..=self.session_writes).for_each(|sequence| self.write(sequence % 3 + 1, sequence));
         assert_eq!(self.load.post(1, "query", &[], &json!(COUNTER)), self.session_writes);
+    }
+
+    /// Upgrades the last node of a store. It first delays the switch to logging rows, and then allows it.
+    fn switch_with(&mut self, last: usize) {
+        self.assert_logs_commands();
+        self.version_max = Some(STORE_VERSION);
+        self.restart(last, "TERM", Release::New);
+        // A leader must heed both its own setting and that of a follower.
+        for leader in [last, last % 3 + 1] {
+            self.write_with_leader(leader);
+            self.load.wait_for_writes(20);
+            self.assert_logs_commands();
+        }
+        self.backup_before_switch = Some(self.latest_backup().1);
+
+        self.version_max = None;
+        self.restart(last, "TERM", Release::New);
+        for node in 1..=3 {
+            wait_until(TIMEOUT, "the switch", || self.cluster.log(node).contains(SWITCHED));
+        }
+        wait_until(TIMEOUT, "the end of the notice", || !self.has_notice_of_commands());
+        let operator = Operator::new(self.cluster.addresses(), TIMEOUT);
+        // The switch is the latest membership.
+        let switch: u64 = wait_for(TIMEOUT, "the members", || operator.cluster().ok()).members.log_id.index.0;
+        wait_until(TIMEOUT, "a backup after the switch", || self.latest_backup().0 >= switch);
+        self.load.wait_for_writes(100);
+    }
+
+    fn assert_logs_commands(&self) {
+        wait_until(TIMEOUT, "the notice about commands", || self.has_notice_of_commands());
+        (1..=3).for_each(|node| assert!(!self.cluster.log(node).contains(SWITCHED), "node {node}"));
+    }
+
+    fn has_notice_of_commands(&self) -> bool {
+        repeat(&self.cluster, "status --json").contains("commands_are_logged")
+    }
+
+    /// Returns the last entry and the name of the scheduled backup that reaches furthest.
+    fn latest_backup(&self) -> (u64, String) {
+        let backup = |name: String| -> Option<(u64, String)> {
+            let (_, rest) = name.strip_suffix(".backup")?.split_once("-index")?;
+            Some((rest.split('-').next()?.parse().ok()?, name))
+        };
+        let files = fs::read_dir(self.cluster.path("backups")).unwrap();
+        let backups = files.filter_map(|file| backup(file.unwrap().file_name().into_string().unwrap()));
+        backups.max().expect("the cluster has saved a backup")
     }
 
     fn use_mixed_cluster(&mut self, old: usize, new: usize) {
@@ -157,15 +219,24 @@ impl Upgrade<'_> {
         let run = |arguments: &[&str]| {
             let mut command = self.command(Release::New);
             let output = command.current_dir(self.cluster.path("")).args(arguments).output().unwrap();
-            assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
-            String::from_utf8(output.stdout).unwrap()
+            let [out, error] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
+            assert!(output.status.success(), "{arguments:?}: {error}");
+            (out, error)
         };
-        run(&["replay", "backups", "--other-build", "--out", "replayed"]);
-        let export = run(&["export", "replayed"]);
+        // After the switch, the replay runs no command, so the build does not matter.
+        let consent: &[&str] = if self.form == Form::Stored { &[] } else { &["--other-build"] };
+        run(&[&["replay", "backups", "--out", "replayed"], consent].concat());
+        let (export, _) = run(&["export", "replayed"]);
         for counter in COUNTERS {
             let row = format!(r#":"counts","key":"{counter}","value":{}}}"#, self.load.count(counter));
             assert!(export.contains(&row), "{row} is not in {export}");
         }
+        let Some(early) = &self.backup_before_switch else { return };
+        let (out, error) = run(&["replay", "backups", "--from", early, "--other-build", "--out", "across"]);
+        let summary: String = out + &error;
+        let applied = summary.lines().find(|line| line.starts_with("applied "));
+        assert!(applied.is_some_and(|line| line.contains(early)), "{summary}");
+        assert_eq!(run(&["export", "across"]).0, export, "the replay across the switch has another state");
     }
 
     fn restart(&mut self, node: usize, signal: &str, release: Release) {
@@ -218,6 +289,7 @@ impl Upgrade<'_> {
         command.args(["--node-id", &node.to_string(), "--address", &cluster.address(node)]);
         command.args(["--members", &cluster.members(3), "--data"]).arg(cluster.data(node));
         command.arg("--backup-to").arg(cluster.path("backups")).args(FLAGS.split(' '));
+        command.args(self.version_max.map(|version| format!("--version-max={version}")));
         cluster.spawn(node, command).expect("the program starts");
     }
 
