@@ -33,8 +33,8 @@ pub struct Config {
     pub inflight_bytes_max: u64,
     /// Maximum size of the recent entries that a node keeps in memory, in bytes. Default: 8 MiB.
     pub log_cache_bytes_max: u64,
-    /// Maximum size of one encoded command, in bytes. With its changed rows, the entry of a store can have four
-    /// times as much. At least 1. Use the same value on every node. Default: 2 MiB.
+    /// Maximum size of one encoded command, in bytes. With its changed rows, the entry of a store can have
+    /// four times as much. At least 1. Use the same value on every node. Default: 2 MiB.
     pub command_bytes_max: u64,
     /// Maximum number of writes in progress on a node, including those that other nodes forward to it.
     /// Further writes fail with `Overloaded`. At least 1. Values above 16,777,215 have no effect. Default:

@@ -82,8 +82,8 @@ pub enum WriteError {
     Stopped,
     /// The write was not applied: the client could not connect to a node in another process, the shard of
     /// the write is unavailable, the disks are full, or a store lacks a ready index or room in an outbox.
-    /// What to do: Start the node, correct its address, or free disk space. For a shard or a store, retry after
-    /// a moment. If the node was removed, use another one.
+    /// What to do: Start the node, correct its address, or free disk space. For a shard or a store, retry
+    /// after a moment. If the node was removed, use another one.
     #[error("{reason}")]
     Unreachable {
         /// The address of the node, and the problem.

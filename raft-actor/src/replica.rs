@@ -1,8 +1,8 @@
 //! The replicated state around an application's state machine: its sessions and idempotency keys.
 //!
 //! `wire` decodes an entry to a `command`, and `apply` decides what it does to `sessions` and `keys`. With a
-//! store, the leader decides in `run`, and every node follows in `apply_executed`. Users reach the public types
-//! through [`crate::sessions`].
+//! store, the leader decides in `run`, and every node follows in `apply_executed`. Users reach the public
+//! types through [`crate::sessions`].
 
 pub(crate) mod apply;
 mod apply_executed;

@@ -161,7 +161,7 @@ pub struct Status {
     #[serde(default)]
     pub is_fire_slow: bool,
     /// Whether the state is a store that has not switched from logging commands to logging rows.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub logs_commands: bool,
     /// The index of that switch, while the log has it.
     #[serde(skip)]
@@ -233,8 +233,9 @@ pub struct Status {
     /// the panic and the outcome. See [`Config::skip_panics`](crate::Config::skip_panics).
     #[serde(default)]
     pub recent_apply_failure: Option<String>,
-    /// On the leader of a store, says why `fire`, a fill or a new version does not advance. Commands continue.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// On the leader of a store, says why `fire`, a fill or a new version does not advance. Commands
+    /// continue.
+    #[serde(default)]
     pub store_problem: Option<String>,
     /// Whether the leader's state machine has failed or hangs. This is public only for `raft-actor-admin`.
     #[doc(hidden)]

@@ -113,14 +113,15 @@ pub trait Store: 'static {
     /// at most one [`FeedTable`], and one outbox from [`OutboxTable::new`].
     const TABLES: &[&dyn AnyTable];
 
-    /// The version of the schema. Raise it for a new index or queue, for a drop, and before rows use a new field
-    /// or variant. It begins once all members have it and its indexes are ready. Default: 1.
+    /// The version of the schema. Raise it for a new index or queue, for a drop, and before rows use a new
+    /// field or variant. It begins once all members have it and its indexes are ready. Default: 1.
     const VERSION: u32 = 1;
 
     /// The size of the database's cache. A node needs two while it installs a snapshot. Default: 64 MiB.
     const CACHE_BYTES: usize = 64 << 20;
 
-    /// With `false`, the store behaves like one of release 0.2.0. This is public only for our tests of old logs.
+    /// With `false`, the store behaves like one of release 0.2.0. This is public only for our tests of old
+    /// logs.
     #[doc(hidden)]
     const LOGS_ROWS: bool = true;
 
@@ -129,14 +130,14 @@ pub trait Store: 'static {
     ///
     /// # Errors
     ///
-    /// Pass on each [`StoreError`]. Except for a duplicate, it fails the command even if this function ignores
-    /// it. After damage, the node replaces its database.
+    /// Pass on each [`StoreError`]. Except for a duplicate, it fails the command even if this function
+    /// ignores it. After damage, the node replaces its database.
     fn apply(tables: &mut Transaction<'_>, at: Position, command: Self::Command)
     -> StoreResult<Self::Output>;
 
     /// Returns whether an output refuses its command, which undoes all its changes. Most stores return
-    /// `output.is_err()`, and `commands!` generates `Output::is_err`. Return `false` for an output whose changes
-    /// must stay, such as a counted failed login.
+    /// `output.is_err()`, and `commands!` generates `Output::is_err`. Return `false` for an output whose
+    /// changes must stay, such as a counted failed login.
     fn is_refusal(output: &Self::Output) -> bool;
 
     /// See [`StateMachine::since`](raft_actor::StateMachine::since).
@@ -165,15 +166,15 @@ pub trait Store: 'static {
         Ok(None)
     }
 
-    /// See [`StateMachine::fire`](raft_actor::StateMachine::fire). It is a transaction with an entry of its own.
-    /// After an error or a panic, it changes nothing, raises an alarm, and runs again a second later.
+    /// See [`StateMachine::fire`](raft_actor::StateMachine::fire). It is a transaction with an entry of its
+    /// own. After an error or a panic, it changes nothing, raises an alarm, and runs again a second later.
     fn fire(tables: &mut Transaction<'_>, at: Position) -> StoreResult<()> {
         let _ = (tables, at);
         Ok(())
     }
 
-    /// See [`StateMachine::raise_counters`](raft_actor::StateMachine::raise_counters). Every node runs it, so it
-    /// must be deterministic and idempotent. A [`Sequence`] does not need it.
+    /// See [`StateMachine::raise_counters`](raft_actor::StateMachine::raise_counters). Every node runs it, so
+    /// it must be deterministic and idempotent. A [`Sequence`] does not need it.
     fn raise_counters(tables: &mut Transaction<'_>, floor: u64) -> StoreResult<()> {
         let _ = (tables, floor);
         Ok(())

@@ -267,8 +267,8 @@ pub enum Input {
     /// The state machine has computed another result than that of an [`Effect::ExpectResults`].
     #[doc(hidden)]
     ResultDiffers { mismatch: Mismatch },
-    /// The executed entries of a run that has begun at `time`, when the log ended at `after`. The core answers
-    /// in the same step, with [`Effect::RunEnded`].
+    /// The executed entries of a run that has begun at `time`, when the log ended at `after`. The core
+    /// answers in the same step, with [`Effect::RunEnded`].
     #[doc(hidden)]
     AppendRun { after: LogId, time: ClusterTime, entries: Vec<Bytes> },
 }

@@ -526,7 +526,8 @@ pub trait BatchSource<M: BatchStateMachine> {
         &[]
     }
 
-    /// Returns whether the batch begins with the switch of a store, or follows it. No entry then has a command.
+    /// Returns whether the batch begins with the switch of a store, or follows it. No entry then has a
+    /// command.
     #[doc(hidden)]
     fn is_executed(&self) -> bool {
         false

@@ -88,8 +88,8 @@ impl<K, V> Table<K, V> {
 }
 
 impl<K, V, I> Index<K, V, I> {
-    /// Lets no two rows have the same key: the store [refuses](super::StoreError::is_duplicate) the write. A new
-    /// index delays its version while older rows have duplicates.
+    /// Lets no two rows have the same key: the store [refuses](super::StoreError::is_duplicate) the write. A
+    /// new index delays its version while older rows have duplicates.
     pub const fn unique(mut self) -> Self {
         self.info.is_unique = true;
         self

@@ -170,8 +170,8 @@ impl<S: Store> StoreMachine<S> {
         }
     }
 
-    /// Stores the shapes of the keys and the capacity of each new queue, before a build declares others. After
-    /// the switch, only the leader does that.
+    /// Stores the shapes of the keys and the capacity of each new queue, before a build declares others.
+    /// After the switch, only the leader does that.
     fn store_capacities(&mut self) -> Result<(), StateMachineError> {
         if self.latest.is_switched {
             return Ok(());

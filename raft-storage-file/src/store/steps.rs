@@ -105,8 +105,8 @@ impl Transaction<'_> {
                 is_ready &= head.is_ready();
                 if head.below.is_none() && head.duplicates > 0 {
                     delay = Some(format!(
-                        "version {version} waits, because the unique index `{name}` has duplicates; list them \
-                         with `raftctl table duplicates {name}`, and correct their rows"
+                        "version {version} waits, because the unique index `{name}` has duplicates; list \
+                         them with `raftctl table duplicates {name}`, and correct their rows"
                     ));
                 }
             }

@@ -268,7 +268,8 @@ impl<'a> Transaction<'a> {
     /// # Errors
     ///
     /// [Refuses](StoreError::is_duplicate) the row if another one has the same key in a
-    /// [unique](super::Index::unique) index. While an index fills itself, this sees only the rows that it has.
+    /// [unique](super::Index::unique) index. While an index fills itself, this sees only the rows that it
+    /// has.
     ///
     /// Fails unless the encoded value decodes to an equal one. Wrap a cache in
     /// [`Transient`](raft_actor::Transient).

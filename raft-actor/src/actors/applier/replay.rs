@@ -125,7 +125,8 @@ impl Replayer {
         self.results.halts = true;
     }
 
-    /// Makes this build run the commands of executed entries, and write its own rows instead of the logged ones.
+    /// Makes this build run the commands of executed entries, and write its own rows instead of the logged
+    /// ones.
     pub fn run_again(&mut self) {
         self.runs_again = true;
     }

@@ -1,8 +1,8 @@
 //! The clients that wait for the consensus actor, on this node or behind another one.
 //!
 //! A new write passes the [`screening`], and then waits in the [`write_queue`] and in [`writes`] if this node
-//! leads, or in [`forwarding`] if it does not. The leader of a store first executes it in one of its [`runs`].
-//! A new read waits in [`reads`].
+//! leads, or in [`forwarding`] if it does not. The leader of a store first executes it in one of its
+//! [`runs`]. A new read waits in [`reads`].
 
 mod forwarding;
 mod reads;

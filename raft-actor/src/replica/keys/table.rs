@@ -207,8 +207,8 @@ impl KeyTable {
         result
     }
 
-    /// Returns whether a key is new, and fits beside the `unapplied` ones of all users and of its own. Changes
-    /// no key.
+    /// Returns whether a key is new, and fits beside the `unapplied` ones of all users and of its own.
+    /// Changes no key.
     pub(in crate::replica) fn admits(&mut self, now: ClusterTime, key: &KeyUse, unapplied: [u64; 2]) -> bool {
         if self.get(key.id).is_some_and(|it| it.receipt().expires() >= now) {
             return false;

@@ -6,8 +6,8 @@ use super::{SessionTable, WriteId, is_mark};
 use crate::{state_machine::Position, types::ClusterTime};
 
 impl SessionTable {
-    /// Returns whether the session would admit a write as new, and changes nothing. It has `unapplied` further
-    /// writes, and its client has abandoned those below `lowest_awaited`.
+    /// Returns whether the session would admit a write as new, and changes nothing. It has `unapplied`
+    /// further writes, and its client has abandoned those below `lowest_awaited`.
     pub(in crate::replica) fn admits(
         &self,
         now: ClusterTime,

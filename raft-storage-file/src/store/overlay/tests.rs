@@ -107,7 +107,8 @@ fn an_entry_counts_each_row_once() {
     assert_eq!(overlay.set(b"key", None), large - 100);
 }
 
-/// Each entry takes the oldest job. One job before the queue stays, and a refused command precedes each entry.
+/// Each entry takes the oldest job. One job before the queue stays, and a refused command precedes each
+/// entry.
 #[test]
 fn a_draining_queue_reads_a_bounded_number_of_rows() {
     const JOBS: u64 = 2000;

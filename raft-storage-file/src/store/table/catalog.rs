@@ -1,5 +1,5 @@
-//! The store's own row: the state of each index and of each dropped table, the floor of the sequences, and the
-//! version.
+//! The store's own row: the state of each index and of each dropped table, the floor of the sequences, and
+//! the version.
 //!
 //! Only entries of the log change it, so all replicas agree. Before the switch, a store may have no such row.
 

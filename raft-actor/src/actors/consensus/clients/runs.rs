@@ -1,8 +1,8 @@
 //! The writes that the leader of a store runs before they enter the log.
 //!
 //! One run is open at a time, but many can await their commit. The *tip* is the end of the last accepted run.
-//! If the log still ends there, the next run continues from the uncommitted changes. Otherwise, it waits until
-//! the whole log is applied, and is a *fresh* run, which forgets them.
+//! If the log still ends there, the next run continues from the uncommitted changes. Otherwise, it waits
+//! until the whole log is applied, and is a *fresh* run, which forgets them.
 
 use std::{collections::VecDeque, time::Duration};
 

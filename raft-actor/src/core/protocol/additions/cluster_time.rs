@@ -113,8 +113,8 @@ impl Protocol {
         }
     }
 
-    /// Returns how much of this time a leader counts. A long pause counts only as one election timeout: if the
-    /// machine was suspended, the other nodes have probably elected another leader.
+    /// Returns how much of this time a leader counts. A long pause counts only as one election timeout: if
+    /// the machine was suspended, the other nodes have probably elected another leader.
     fn counted(&self, elapsed: Duration) -> Duration {
         // Before the skip, no client can renew a lease.
         if self.waits_for_skip() { Duration::ZERO } else { elapsed.min(self.config.election_timeout_min) }

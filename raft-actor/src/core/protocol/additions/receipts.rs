@@ -1,9 +1,10 @@
 //! The first application of an entry defines its result, and every other build must reproduce it.
 //!
 //! A leader records the results of its own term in [receipts](crate::receipt). A node with another build
-//! holds each such entry back until it has found its receipt. A receipt states a fact about committed entries,
-//! so it need not be committed itself. If the term ends without one, the entry stays unchecked, so nobody
-//! waits for a leader that has crashed. From its [switch](super::switch) on, a store needs no receipts.
+//! holds each such entry back until it has found its receipt. A receipt states a fact about committed
+//! entries, so it need not be committed itself. If the term ends without one, the entry stays unchecked, so
+//! nobody waits for a leader that has crashed. From its [switch](super::switch) on, a store needs no
+//! receipts.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
