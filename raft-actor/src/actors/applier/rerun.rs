@@ -7,6 +7,7 @@ use bytes::Bytes;
 use crate::{
     entry::Entry,
     executed::{Executed, Verdict, Work},
+    replica::outcome::{CONFLICTED, SKIPPED},
     state_machine::{
         Position, StateMachineError,
         execution::{Done, Executor, RunSetup, Runner, Task, Undone},
@@ -35,7 +36,8 @@ pub(super) fn rerun(
                         (output, verdict) = (encoded, Verdict::Applied);
                         rows.extend(own);
                     }
-                    Err(_) if verdict == Verdict::Failed => {}
+                    Err(Undone::Conflict(_)) => (output, verdict) = (CONFLICTED.into(), Verdict::Failed),
+                    Err(_) if verdict == Verdict::Failed => output = SKIPPED.into(),
                     Err(undone) => return Err(describe(undone).into()),
                 }
             }

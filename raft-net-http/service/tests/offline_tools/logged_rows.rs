@@ -146,6 +146,43 @@ async fn a_rehearsal_runs_the_commands_again() {
     }
 }
 
+/// The next release of `Adder<1>`. It has a new index, and gives the command 7 a conflict.
+struct Indexed;
+
+impl Store for Indexed {
+    type Command = u64;
+    type Output = u64;
+    const TABLES: &[&dyn AnyTable] = &[&TOTAL, &TOTAL.index("totals", |(), total| *total).since(2)];
+    const VERSION: u32 = 2;
+
+    fn apply(tables: &mut Transaction, at: Position, number: u64) -> StoreResult<u64> {
+        if number == 7 {
+            tables.create(TOTAL, &(), &0)?;
+        }
+        Adder::<1>::apply(tables, at, number)
+    }
+
+    fn is_refusal(_: &u64) -> bool {
+        false
+    }
+}
+
+#[tokio::test]
+async fn a_rehearsal_fills_a_new_index_and_lists_a_new_conflict() {
+    let folder = Folder::new();
+    let raft = folder.start(store::builder::<Adder<1>>(), "data", &[]).await;
+    for number in [5, 6, 7] {
+        raft.write(number).await.unwrap();
+    }
+    raft.node().shutdown().await;
+    let (data, file) = (folder.path("data"), folder.path("old.jsonl"));
+    fs::write(&file, store::builder::<Adder<1>>().run(&["replay", &data]).unwrap()).unwrap();
+
+    let (lines, result) = replay(store::builder::<Indexed>(), &[&data, "--against", &file]);
+    assert_refused(result, &["1 of 3 commands"]);
+    assert!(matches!(&lines[..], [line] if line["command"] == 7 && line["conflict"] == true), "{lines:?}");
+}
+
 #[tokio::test]
 async fn a_backup_from_either_side_of_the_switch_restores() {
     let (folder, address) = (Folder::new(), crate::ports::reserve().to_string());

@@ -257,7 +257,7 @@ impl Workload for Customers {
 
     fn next(&self, client: u64, _: u64, chance: &mut Chance) -> Operation<(String, Then), ()> {
         let name: Then = register(chance.below(20), &chance.below(20).to_string());
-        let all = [Then::Draw, Then::Refuse, Then::SetTimer(None), name];
+        let all = [Then::Draw, Then::Refuse, Then::SetTimer(None), Then::Mail, Then::Acknowledge, name];
         match chance.once_in(5) {
             true => Operation::Read(()),
             false => Operation::Write((client.to_string(), chance.pick(&all).clone())),

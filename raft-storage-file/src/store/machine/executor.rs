@@ -49,7 +49,9 @@ impl<S: Store> Executor for StoreMachine<S> {
             if setup.is_fresh {
                 let tables: &Transaction<'_> = running.tables;
                 let has_rows = |name: &str| tables.has_rows(name);
-                let fits = tables.catalog()?.check_switched(tables.schema, tables.members_version, &has_rows);
+                // A rehearsal begins a version that no membership has.
+                let version: u32 = tables.members_version.max(tables.version()?);
+                let fits = tables.catalog()?.check_switched(tables.schema, version, &has_rows);
                 fits.map_err(|error| Unfit(error.to_string()))?;
             }
             work(running)

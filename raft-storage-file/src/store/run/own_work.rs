@@ -6,7 +6,10 @@ use std::{sync::Arc, time::Duration};
 
 use raft_actor::{
     ClusterTime, LogIndex, Position,
-    internal::execution::{HEADER_BYTES_MAX, Work},
+    internal::{
+        execution::{HEADER_BYTES_MAX, Work},
+        outside_command,
+    },
 };
 
 use super::{Fault, Running, describe};
@@ -72,7 +75,8 @@ impl Running<'_, '_> {
                 note(step, "a step of a fill or a drop", &mut self.own_work.step, at.time)
             }
             Work::Fire if is_due(self.next_fire(at.time)?) => {
-                note(self.fire(at)?, "`fire`", &mut self.own_work.fire, at.time)
+                // This also times the call, for the notice `fire_is_slow`.
+                note(outside_command(|| self.fire(at))?, "`fire`", &mut self.own_work.fire, at.time)
             }
             _ => Vec::new(),
         };

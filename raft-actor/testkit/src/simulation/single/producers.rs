@@ -1,6 +1,10 @@
 //! Clients that restart under their name, and repeat the writes whose outcome they don't know.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use tokio::sync::oneshot;
 
@@ -15,6 +19,7 @@ use raft_actor::{
     client::{Client, ClientConfig, Producer},
     error::ClientError,
     runtime::{Affinity, timeout},
+    types::Time,
 };
 
 /// The process has crashed, or can't write any more.
@@ -50,11 +55,19 @@ impl<W: Workload> SimulatedProducer<W> {
     }
 
     /// Writes a command, and repeats it until the cluster responds. Returns its sequence number, and its
-    /// outcome, which is `Unknown` only if a command has erased the output.
+    /// outcome, which is `Unknown` only if a command has erased the output, or if the run has long ended. A
+    /// full outbox can refuse a write for good, because a simulation delivers no events.
     pub(super) async fn write(&mut self, command: Command<W>) -> (u64, OutcomeOf<W>) {
         self.sequence += 1 + self.chance.below(3);
         self.rows.insert(self.sequence, (command, None));
+        let mut ends_at: Option<Time> = None;
         loop {
+            let now: Time = self.run.runtime.now();
+            if self.run.is_ending.load(Ordering::Relaxed)
+                && now > *ends_at.get_or_insert(now.after(ANSWER_TIMEOUT))
+            {
+                return (self.sequence, Outcome::Unknown);
+            }
             let first = if self.process.is_some() { self.sequence } else { 0 };
             let process = self.process().await;
             if let Ok(outcome) = self.write_rows(process, first).await
