@@ -23,6 +23,7 @@ use std::{
     any::{Any, type_name},
     collections::BTreeSet,
     fmt,
+    panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicUsize, Ordering},
@@ -38,7 +39,7 @@ use crate::{
     node::{Consistency, Node, downcast},
     runtime::{Backoff, BoxFuture, Runtime, SharedRuntime, sleep, timeout},
     sessions::{SessionCommand, SessionId, SessionLimits, SessionOutput, Sessions},
-    state_machine::{Allowance, BatchStateMachine, Queries, guarded},
+    state_machine::{Allowance, BatchStateMachine, Queries},
     types::{NodeId, Time},
 };
 
@@ -128,10 +129,10 @@ impl<S: BatchStateMachine> Connection<S> for Node<Sessions<S>> {
         let allowance = Allowance::current();
         let answer = move |seen: &dyn Any, now| {
             let answer = || match S::ANSWER_IN_VIEW.filter(|_| !seen.is::<Sessions<S>>()) {
-                Some(answer_in_view) => Ok(answer_in_view(seen, now, query)),
-                None => Ok(downcast::<Sessions<S>>(seen).answer_at(now, query)),
+                Some(answer_in_view) => answer_in_view(seen, now, query),
+                None => downcast::<Sessions<S>>(seen).answer_at(now, query),
             };
-            let answer = guarded(answer).map_err(failed_query)?;
+            let answer = catch_unwind(AssertUnwindSafe(answer)).map_err(queries::unanswered)?;
             let is_admitted = allowance.is_none_or(|it| it.admits(S::ENCODING, &answer));
             is_admitted.then_some(answer).ok_or_else(answer_too_large)
         };

@@ -180,7 +180,9 @@ pub fn is_switched(entry: &Entry) -> bool {
 mod tests {
     use super::*;
 
-    fn rows_of(bytes: &[u8]) -> Result<Vec<(Vec<u8>, Option<Vec<u8>>)>, &'static str> {
+    type Row = (Vec<u8>, Option<Vec<u8>>);
+
+    fn rows_of(bytes: &[u8]) -> Result<Vec<Row>, &'static str> {
         let (mut rows, mut all) = (ChangedRows::new(bytes), Vec::new());
         while let Some((key, value)) = rows.next_row()? {
             all.push((key.to_vec(), value.map(<[u8]>::to_vec)));

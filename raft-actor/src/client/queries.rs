@@ -1,11 +1,13 @@
 //! Queries of a client, which another node answers if the first one can't.
 
+use std::any::Any;
+
 use super::{Attempts, Client, ClientConfig, Cluster, Shared};
 use crate::{
     error::{ReadError, wording::QUERY_FAILED},
     node::Consistency,
     runtime::{Runtime, timeout},
-    state_machine::{BatchStateMachine, Queries},
+    state_machine::{BatchStateMachine, Queries, reason_of},
 };
 
 impl<S: BatchStateMachine> Client<S> {
@@ -75,6 +77,11 @@ impl<S: Queries<Query: Clone>> Cluster<S> {
 /// retry.
 pub(crate) fn failed_query(reason: String) -> ReadError {
     ReadError::Rejected { reason: format!("{QUERY_FAILED} {reason}") }
+}
+
+/// A store unwinds with a [`ReadError`] if it can answer only later.
+pub(super) fn unanswered(panic: Box<dyn Any + Send>) -> ReadError {
+    panic.downcast().map_or_else(|panic| failed_query(reason_of(Err(panic))), |error| *error)
 }
 
 /// Returns the error for an answer beyond an [`Allowance`](crate::state_machine::Allowance).

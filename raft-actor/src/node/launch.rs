@@ -175,9 +175,8 @@ impl Parts {
         raft = raft.with_archive(config.archives_log() && reservation.is_none() && !is_witness);
         check_role(raft.membership(), id, is_witness)?;
         self.log_start(&raft, has_lost_state);
-        let is_alone = reservation.is_none();
         let state = State { state_machine, contained, is_durable, initial_state };
-        let node = self.start_actors(&runtime, storage, (transport, is_alone), raft, state);
+        let node = self.start_actors(&runtime, storage, (transport, reservation.is_none()), raft, state);
         if let Some(reservation) = reservation {
             reservation.use_for(node.clone());
         }

@@ -88,6 +88,14 @@ impl StoreError {
         }
     }
 
+    /// A query can fail only by unwinding, which the node turns into an error for the client.
+    pub(super) fn fail_query<T>(self) -> T {
+        if self.is_temporary() {
+            resume_unwind(Box::new(raft_actor::ReadError::Unreachable { reason: self.message }));
+        }
+        self.raise()
+    }
+
     pub(super) fn undecodable(table: &str, cause: impl fmt::Display) -> StoreError {
         StoreError::of(
             Cause::Undecodable,

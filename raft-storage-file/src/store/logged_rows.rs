@@ -20,11 +20,13 @@ use crate::store_format::{Raw, append_checksum};
 pub(super) const MERGED_BYTES: usize = 256 << 10;
 
 type Changed<'a> = (&'a [u8], Option<&'a [u8]>);
+/// The same, with the place of the key in a buffer.
+type Gathered<'a> = (Range<usize>, Option<&'a [u8]>);
 
 impl Transaction<'_> {
     /// Takes the rows of consecutive entries.
     pub(super) fn write_logged(&mut self, entries: &[Bytes]) -> Result<(), StateMachineError> {
-        let (mut keys, mut rows): (Vec<u8>, Vec<(Range<usize>, Option<&[u8]>)>) = Default::default();
+        let (mut keys, mut rows): (Vec<u8>, Vec<Gathered<'_>>) = Default::default();
         for entry in entries {
             let mut changed = ChangedRows::new(entry);
             while let Some((key, value)) = changed.next_row()? {

@@ -619,6 +619,5 @@ impl<S: StoreQueries> Queries for StoreMachine<S> {
 }
 
 fn answer<S: StoreQueries>(view: &View<'static>, now: ClusterTime, query: S::Query) -> S::Answer {
-    // A query can fail only by a panic, which the node turns into an error for the client.
-    view.confirm(S::answer(view, now, query)).unwrap_or_else(StoreError::raise)
+    view.confirm(S::answer(view, now, query)).unwrap_or_else(StoreError::fail_query)
 }

@@ -36,10 +36,12 @@ pub(super) struct Uncommitted {
     pub(super) own_work: OwnWork,
 }
 
+type RunCommand = fn(&mut Running<'_, '_>, Position, &Bytes, usize) -> StoreResult<Result<Done, Undone>>;
+
 /// The functions of a store, without its types.
 #[derive(Clone, Copy)]
 pub(super) struct Rules {
-    command: fn(&mut Running<'_, '_>, Position, &Bytes, usize) -> StoreResult<Result<Done, Undone>>,
+    command: RunCommand,
     fire: fn(&mut Transaction<'_>, Position) -> StoreResult<()>,
     next_deadline: fn(&View<'_>) -> StoreResult<Option<ClusterTime>>,
 }

@@ -2,8 +2,9 @@
 
 use raft_harness::any_program::raftctl;
 use raft_service::{
-    Position,
-    store::{AnyTable, Index, Store, StoreResult, StoreService, Table, Transaction},
+    ClusterTime, Position,
+    raft_actor::{Consistency, ReadError, client::Connection},
+    store::{AnyTable, Index, Store, StoreQueries, StoreResult, StoreService, Table, Transaction, View},
 };
 
 use super::{
@@ -44,6 +45,16 @@ impl<const VERSION: u32> Store for Names<VERSION> {
     }
 }
 
+/// Counts the entries of the new index.
+impl StoreQueries for Names<2> {
+    type Query = ();
+    type Answer = usize;
+
+    fn answer(tables: &View, _: ClusterTime, (): ()) -> StoreResult<usize> {
+        Ok(tables.index(CASELESS)??.keys()?.count())
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_duplicate_delays_a_version_until_its_correction_and_the_old_index_holds_meanwhile() {
     let data = tempfile::tempdir().unwrap();
@@ -67,6 +78,8 @@ async fn a_duplicate_delays_a_version_until_its_correction_and_the_old_index_hol
     assert!(health(&raft).body.contains("apply_failed"));
     assert_eq!(create("bob").parts(), (200, "1\n"));
     assert_eq!(raft.read(|tables| tables.version()).await.unwrap().unwrap(), 1);
+    let count = async || Connection::query(raft.node(), Consistency::Linearizable, ()).await;
+    assert!(matches!(count().await, Err(ReadError::Unreachable { reason }) if reason.contains("`caseless`")));
     let nothing: [(u64, String); 0] = [];
     assert_error(&write(&raft, "early", &nothing), 409, "not_yet");
 
@@ -77,6 +90,7 @@ async fn a_duplicate_delays_a_version_until_its_correction_and_the_old_index_hol
     });
     assert_error(&create("BOB"), 409, "`caseless`");
     assert_eq!(raft.read(|tables| tables.version()).await.unwrap().unwrap(), 2);
+    assert_eq!(count().await, Ok(992));
     eventually(|| (!health(&raft).body.contains("apply_failed")).then_some(()));
     raft.node().shutdown().await;
 }
