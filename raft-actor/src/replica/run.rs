@@ -192,7 +192,10 @@ impl Execution<'_, '_> {
         let not_run = |error| (Verdict::NotRun, &[][..], error);
         Ok(match undone {
             Undone::Conflict(cause) => rejected(CONFLICTED, conflict(&cause, is_recorded)),
-            Undone::TooLarge(cause) => rejected(SKIPPED, failed(&cause, is_recorded)),
+            Undone::TooLarge(cause) => {
+                tracing::warn!(index = %at.id.index, "a command has changed nothing: {cause}");
+                rejected(SKIPPED, failed(&cause, is_recorded))
+            }
             Undone::Failed(cause) if !self.run.survives_failures => {
                 return Err(
                     format!("a command {cause}; it has changed nothing, but `skip_panics` is off").into()
