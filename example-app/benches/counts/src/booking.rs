@@ -12,7 +12,7 @@ use raft_storage_file::{simulation::SimulatedStorage, store::StoreMachine};
 
 use crate::{
     operations::check,
-    rooms::{Command, NewBooking, Rooms, last_change},
+    rooms::machine::{Command, NewBooking, Rooms, last_change},
 };
 
 pub(crate) const CLIENTS: u64 = 64;

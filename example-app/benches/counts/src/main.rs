@@ -20,9 +20,11 @@ mod valgrind;
 #[path = "../../../src/store/mod.rs"]
 #[allow(dead_code, unused_imports, unreachable_pub, reason = "this program uses only a part of it")]
 mod kv;
-#[path = "../../../booking/src/machine.rs"]
+#[path = "../../../booking/src"]
 #[allow(dead_code, reason = "this program uses only a part of it")]
-mod rooms;
+mod rooms {
+    pub(crate) mod machine;
+}
 #[path = "../../../../raft-net-http/src/wire/mod.rs"]
 #[allow(dead_code, unused_imports, unreachable_pub, reason = "this program uses only a part of it")]
 mod wire;

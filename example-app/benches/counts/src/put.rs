@@ -8,8 +8,8 @@ use raft_actor::{
 };
 
 use crate::{
-    operations::check,
     kv::{Command, Put, Store},
+    operations::check,
 };
 
 /// The number of different keys.
