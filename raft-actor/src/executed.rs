@@ -20,6 +20,12 @@ const FORMAT: u8 = 1;
 /// The most that an entry needs besides its request, its output and its rows.
 pub const HEADER_BYTES_MAX: usize = 40;
 
+/// Takes the place of the output of a skipped write. No MessagePack value begins with the first byte.
+pub const SKIPPED: &[u8] = b"\xc1\xffraft-actor:skipped";
+
+/// The same for a write that has met a duplicate or an existing key.
+pub const CONFLICTED: &[u8] = b"\xc1\xffraft-actor:conflict";
+
 /// What an entry is for. All but a request are *ticks*: the store's own work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Work {

@@ -4,17 +4,12 @@ use std::time::Duration;
 
 use serde::{Serialize, de::DeserializeOwned};
 
+pub use crate::executed::{CONFLICTED, SKIPPED};
 use crate::{
     error::SessionError,
     state_machine::{Encoding, StateMachineError},
     types::ClusterTime,
 };
-
-/// Takes the place of the output of a skipped write. No MessagePack value begins with the first byte.
-pub const SKIPPED: &[u8] = b"\xc1\xffraft-actor:skipped";
-
-/// The same for a write that has met a duplicate or an existing key.
-pub const CONFLICTED: &[u8] = b"\xc1\xffraft-actor:conflict";
 
 /// Returns whether a stored output says that its write has failed for good. No erasure or limit drops it.
 pub fn is_mark(stored: &[u8]) -> bool {

@@ -6,8 +6,7 @@ use bytes::Bytes;
 
 use crate::{
     entry::Entry,
-    executed::{Executed, Verdict, Work},
-    replica::outcome::{CONFLICTED, SKIPPED},
+    executed::{CONFLICTED, Executed, SKIPPED, Verdict, Work},
     state_machine::{
         Position, StateMachineError,
         execution::{Done, Executor, RunSetup, Runner, Task, Undone},
