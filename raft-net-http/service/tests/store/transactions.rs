@@ -184,6 +184,8 @@ async fn a_failing_fire_is_undone_and_raises_an_alarm_until_it_works() {
 
         send("mend", Then::SetTimer(None));
         eventually(|| (!health(&raft).body.contains("apply_failed")).then_some(()));
+        // The alarm ends with the run of `fire`, and so before its entry is committed.
+        crate::sharded::until(async || contents(&raft).await.debits_of("timer") > round).await;
         assert_eq!(contents(&raft).await.debits_of("timer"), round + 1);
     }
     raft.node().shutdown().await;
