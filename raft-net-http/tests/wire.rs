@@ -354,6 +354,7 @@ fn write_error() -> impl Strategy<Value = WriteError> {
         Just(WriteError::Unknown),
         Just(WriteError::Stopped),
         ".{0,40}".prop_map(|reason| WriteError::Rejected { reason }),
+        ".{0,40}".prop_map(|reason| WriteError::Unreachable { reason }),
         (any::<u32>(), any::<u32>()).prop_map(|(version, in_force)| WriteError::NotYet { version, in_force })
     ]
 }

@@ -233,8 +233,12 @@ fn after_a_stop_of_all_nodes_the_old_data_gets_its_indexes() {
     ] {
         // A cluster without a leader also responds with 503.
         let is_of_program = |it: &(u16, Value)| is_final(it) || it.1.to_string().contains("not ready");
-        let attempt = || call_once(&address, request, &headers("ada", "early"), body).filter(is_of_program);
-        assert_eq!(wait_for(TIMEOUT, request, attempt).0, 503, "{request}");
+        // The follower passes on the refusal of the leader.
+        for address in [nodes.address(1), nodes.address(2)] {
+            let attempt =
+                || call_once(&address, request, &headers("ada", "early"), body).filter(is_of_program);
+            assert_eq!(wait_for(TIMEOUT, request, attempt).0, 503, "{request}");
+        }
     }
     let clients = traffic.start(&nodes, 1);
     spawn(&mut nodes, 3, booking());

@@ -377,6 +377,7 @@ impl Reader<'_> {
             result::UNKNOWN => Err(WriteError::Unknown),
             result::STOPPED => Err(WriteError::Stopped),
             result::REJECTED => Err(WriteError::Rejected { reason: self.text("a reason")? }),
+            result::UNREACHABLE => Err(WriteError::Unreachable { reason: self.text("a reason")? }),
             result::NOT_YET => Err(WriteError::NotYet {
                 version: self.u32("the command's version")?,
                 in_force: self.u32("the version in force")?,

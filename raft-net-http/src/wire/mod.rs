@@ -258,6 +258,8 @@ mod result {
     pub(super) const NOT_YET: u8 = 7;
     /// Only for commands in MessagePack.
     pub(super) const REJECTED: u8 = 8;
+    /// Only from a store that logs rows, so release 0.2.0 never receives it.
+    pub(super) const UNREACHABLE: u8 = 9;
 }
 
 /// Returns the CRC-32C of a whole frame without the four bytes of its checksum.

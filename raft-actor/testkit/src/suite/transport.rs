@@ -405,6 +405,8 @@ pub fn samples() -> Vec<Message> {
                 Err(WriteError::Unknown),
                 Err(WriteError::Stopped),
                 Err(WriteError::NotYet { version: 3, in_force: 2 }),
+                Err(WriteError::Rejected { reason: "a duplicate".to_owned() }),
+                Err(WriteError::Unreachable { reason: "a full outbox".to_owned() }),
             ],
         }),
     ];
