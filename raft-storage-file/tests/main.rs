@@ -1,6 +1,7 @@
 //! The integration tests of raft-storage-file, in one binary. Most of them use a disk in memory.
 
 mod applied;
+mod builds;
 mod command_text;
 mod crash;
 mod damage;

@@ -31,7 +31,7 @@ const ROUND: u64 = 1_000_000;
 /// More than one step of an index or of a drop.
 const OLD_ROWS: usize = 250;
 
-fn earlier(build: &str) -> Command {
+pub(crate) fn earlier(build: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_earlier-booking"));
     command.env("BOOKING_BUILD", build);
     command
@@ -153,13 +153,13 @@ impl Traffic {
 }
 
 /// Waits until each node has applied all writes, and has the same state.
-fn compare(nodes: &Processes) {
+pub(crate) fn compare(nodes: &Processes) {
     let operator = Operator::new(nodes.addresses(), TIMEOUT);
     let compared = wait_for(TIMEOUT, "digests", || operator.compare().ok().filter(|it| it.gaps().is_empty()));
     assert_eq!((compared.digests.len(), compared.divergence(None)), (3, None));
 }
 
-fn all_bookings(address: &str) -> Vec<Value> {
+pub(crate) fn all_bookings(address: &str) -> Vec<Value> {
     let (mut all, mut after): (Vec<Value>, Option<String>) = (Vec::new(), Some(String::new()));
     while let Some(cursor) = after {
         let page: Value = read(address, "ada", &format!("/me/bookings?limit=100&after={cursor}")).1;

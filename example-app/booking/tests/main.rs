@@ -2,6 +2,7 @@
 
 mod changeover;
 mod readme;
+mod rollback;
 
 use std::{io::Write, net::TcpStream, process::Command, time::Duration};
 

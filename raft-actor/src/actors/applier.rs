@@ -17,7 +17,6 @@ mod read_queue;
 mod read_time;
 mod rebuild;
 pub(crate) mod replay;
-mod rerun;
 mod results;
 mod runs;
 mod skips;

@@ -222,11 +222,16 @@ pub(crate) const DAMAGED_DATABASE: &str = "this node cannot read its database; u
 pub(crate) struct DatabaseProblems {
     pub(crate) warning: Option<String>,
     pub(crate) lack_of_space: Option<String>,
+    pub(crate) is_impaired: bool,
 }
 
 impl DatabaseProblems {
     pub(crate) fn of(monitor: &dyn DatabaseMonitor) -> DatabaseProblems {
-        DatabaseProblems { warning: monitor.warning(), lack_of_space: monitor.lack_of_space() }
+        DatabaseProblems {
+            warning: monitor.warning(),
+            lack_of_space: monitor.lack_of_space(),
+            is_impaired: monitor.is_impaired(),
+        }
     }
 }
 

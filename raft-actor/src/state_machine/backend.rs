@@ -70,6 +70,10 @@ pub trait DatabaseMonitor: Send + Sync + 'static {
     /// Returns a problem that needs attention, although the database works.
     fn warning(&self) -> Option<String>;
 
+    /// Returns whether this build does not fit the data, or has not checked all of it. Another node should
+    /// lead.
+    fn is_impaired(&self) -> bool;
+
     /// Returns a warning if a routine step would not fit on the disk.
     fn space_warning(&self) -> Option<String>;
 

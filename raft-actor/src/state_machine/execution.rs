@@ -89,6 +89,35 @@ pub trait Executor {
 
     /// Writes the rows of committed entries, together with their records. Runs no code of the application.
     fn write_rows(&mut self, source: &mut dyn RowSource) -> Result<(), StateMachineError>;
+
+    /// Fails unless a node with this build could serve the whole state. Only for the end of a replay.
+    fn check_build(&mut self) -> Result<(), StateMachineError>;
+
+    /// Begins the version of this build at once, with all its indexes.
+    fn begin_rehearsal(&mut self) -> Result<(), StateMachineError>;
+
+    /// Runs the work of an entry again, and then writes the logged `rows` instead of its own.
+    fn rehearse(
+        &mut self,
+        at: Position,
+        work: Option<Rerun<'_>>,
+        rows: &[u8],
+    ) -> Result<Option<Rehearsed>, StateMachineError>;
+}
+
+#[derive(Clone, Copy)]
+pub enum Rerun<'a> {
+    Command(&'a [u8]),
+    Fire,
+}
+
+/// What this build would have done instead of a logged entry.
+pub struct Rehearsed {
+    /// The output in MessagePack, and the rows.
+    pub own: Result<(Bytes, Vec<u8>), Undone>,
+    /// The rows of each side that the other would have left with another value.
+    pub own_changes: Vec<u8>,
+    pub logged_changes: Vec<u8>,
 }
 
 pub trait RowSource {
@@ -153,4 +182,17 @@ pub enum Undone {
         version: u32,
         in_force: u32,
     },
+}
+
+impl Undone {
+    pub fn cause(&self) -> String {
+        match self {
+            Undone::NotYet { version, in_force } => format!("it needs version {version}, and not {in_force}"),
+            Undone::Conflict(cause)
+            | Undone::TooLarge(cause)
+            | Undone::Later(cause)
+            | Undone::Failed(cause)
+            | Undone::Undecodable(cause) => cause.clone(),
+        }
+    }
 }

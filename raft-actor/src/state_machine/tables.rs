@@ -45,7 +45,8 @@ pub enum TableState {
     Dropped,
 }
 
-/// An operator's change of one row. The log contains these fields, in this order.
+/// An operator's change of one row. Without either value, it rebuilds the index in `table`. The log contains
+/// these fields, in this order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Correction {
     /// The version of the build that has encoded the values.
@@ -77,8 +78,13 @@ pub enum Corrected {
 pub type ApplyCorrection<'a> = &'a mut dyn FnMut(&Correction) -> Result<Corrected, StateMachineError>;
 
 impl Correction {
+    pub fn is_reindex(&self) -> bool {
+        self.old.is_none() && self.new.is_none()
+    }
+
     /// Keys and values are the data of users, so they stay out of the node's log.
     pub fn log(&self, index: LogIndex) {
-        tracing::warn!(%index, table = self.table, caller = self.caller, "an operator has corrected a row");
+        let action: &str = if self.is_reindex() { "rebuilds an index" } else { "has corrected a row" };
+        tracing::warn!(%index, table = self.table, caller = self.caller, "an operator {action}");
     }
 }

@@ -4,10 +4,10 @@ use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use raft_actor::{
-    Batch, BatchStateMachine, ClusterTime, Digest, Encoding, SnapshotView, StateMachineError,
+    Batch, BatchStateMachine, ClusterTime, Digest, Encoding, Position, SnapshotView, StateMachineError,
     internal::{
         Backend, KeyBackend, MachineInfo, ReadView, SharedMonitor,
-        execution::{Executor, RowSource, RunSetup, RunWork},
+        execution::{Executor, Rehearsed, Rerun, RowSource, RunSetup, RunWork},
     },
     state_machine::{BatchEntry, BatchSource, RecordChange, Records},
 };
@@ -29,6 +29,23 @@ impl<const BUILD: u8> Executor for Observed<BUILD> {
         self.0.write_rows(source)?;
         note_rows(before, hash_in(self.0.view())?);
         Ok(())
+    }
+
+    fn check_build(&mut self) -> Result<(), StateMachineError> {
+        self.0.check_build()
+    }
+
+    fn begin_rehearsal(&mut self) -> Result<(), StateMachineError> {
+        self.0.begin_rehearsal()
+    }
+
+    fn rehearse(
+        &mut self,
+        at: Position,
+        work: Option<Rerun<'_>>,
+        rows: &[u8],
+    ) -> Result<Option<Rehearsed>, StateMachineError> {
+        self.0.rehearse(at, work, rows)
     }
 }
 

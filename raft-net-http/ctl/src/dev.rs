@@ -7,6 +7,7 @@
 
 mod checks;
 mod child;
+mod output;
 mod view;
 
 use std::{
@@ -27,7 +28,7 @@ use clap::{Arg, ArgMatches, Command};
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::{child::Child, view::View};
+use self::{child::Child, output::Output, view::View};
 use crate::{
     Failure,
     flags::{integer, path, switch},
@@ -50,7 +51,6 @@ pub struct Plan {
     data: PathBuf,
     /// The port of node 1.
     port: u16,
-    /// The distance between the ports of two nodes.
     /// Whether to delete the nodes' directories first.
     fresh: bool,
     /// Whether to restart nodes that exit.
@@ -203,15 +203,18 @@ fn watch(plan: &Plan, mut children: Vec<Child>, mut view: View, signals: &Atomic
     while signals.load(Ordering::Relaxed) == 0 {
         mistakes.iter().flat_map(Receiver::try_iter).for_each(|mistake| view.say(&mistake));
         for child in &mut children {
-            if let Some(how) = child.exited() {
-                view.say(&format!("node {} (process {}) has exited: {how}", child.node, child.id()));
-            }
+            report(child, &mut view);
             if plan.restart && child.is_due() {
                 match child.restart(plan) {
                     Ok(()) => view.say(&format!("node {} was restarted: process {}", child.node, child.id())),
                     Err(error) => view.say(&format!("cannot restart node {}: {error}", child.node)),
                 }
             }
+        }
+        if children.iter().all(|child| child.has_given_up) {
+            let advice: &str =
+                "fix the cause above; if the program no longer fits its data, --fresh deletes that";
+            return Err(Failure::Refused(format!("no node could start; {advice}")));
         }
         if !plan.restart && children.iter().all(|child| !child.is_running()) {
             return Err(Failure::Refused("all nodes have exited".to_owned()));
@@ -221,6 +224,20 @@ fn watch(plan: &Plan, mut children: Vec<Child>, mut view: View, signals: &Atomic
     }
     view.say("stopping all nodes");
     stop(children, &mut view, signals)
+}
+
+/// Shows the progress of a build, and why a node has exited.
+fn report(child: &mut Child, view: &mut View) {
+    let exit: Option<String> = child.exited();
+    for line in child.output.iter_mut().flat_map(Output::preamble) {
+        view.say_for(child.node, &line);
+    }
+    let Some(how) = exit else { return };
+    let restart: &str = if child.has_given_up { ", so it is not restarted" } else { "" };
+    view.say(&format!("node {} (process {}) has exited: {how}{restart}", child.node, child.id()));
+    if let Some(error) = child.output.as_mut().and_then(Output::take_error) {
+        view.say(&error);
+    }
 }
 
 fn stop(mut children: Vec<Child>, view: &mut View, signals: &AtomicU32) -> Result<(), Failure> {

@@ -47,7 +47,17 @@ pub(crate) fn command() -> Command {
         .subcommand(
             Command::new("duplicates")
                 .about("Print the rows that share a key in a unique index")
-                .args([name("Name of the index"), limit]),
+                .args([name("Name of the index"), limit.clone()]),
+        )
+        .subcommand(
+            Command::new("faulty")
+                .about("Print the rows that the node cannot decode, or for which an index function panics")
+                .args([name("Name of the table"), limit]),
+        )
+        .subcommand(
+            Command::new("reindex")
+                .about("Empty an index, and fill it with the leader's function. Its reads fail meanwhile")
+                .arg(name("Name of the index")),
         )
         .subcommand(
             Command::new("set")
@@ -99,11 +109,13 @@ pub(crate) fn run(
             RowChange::Set { table, key, fields }
         }
         "delete" => RowChange::Delete { table, key },
+        "reindex" => RowChange::Reindex(table),
         _ => {
             let request = RowsRequest {
                 table,
                 prefix: key,
                 duplicates: command == "duplicates",
+                faulty: command == "faulty",
                 after: None,
                 limit: None,
             };

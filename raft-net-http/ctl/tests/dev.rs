@@ -91,6 +91,20 @@ fn any_program_runs_as_a_cluster_and_is_restarted() {
 }
 
 #[test]
+fn the_output_of_a_build_and_a_refusal_to_start_show_once_and_nothing_restarts() {
+    let data = tempfile::tempdir().unwrap();
+    let script = "echo '   Compiling seats' >&2; echo '2027-01-01T00:00:00Z  INFO starting' >&2; \
+        echo '2027-01-01T00:00:00Z ERROR cannot start: the table was renamed' >&2; exit 1";
+    let mut command = Command::new(env!("CARGO_BIN_EXE_raftctl"));
+    command.args(["dev", "--nodes", "2", "--port", &reserve_consecutive(2).port().to_string(), "--data"]);
+    let output = command.arg(data.path()).args(["--", "sh", "-c", script]).output().unwrap();
+    let [printed, error] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
+    let counts = ["Compiling seats", "INFO", "the table was renamed", "so it is not restarted"];
+    assert_eq!(counts.map(|words| printed.matches(words).count()), [1, 0, 2, 2], "{printed}");
+    assert!(output.status.code() == Some(1) && error.contains("--fresh"), "{error}");
+}
+
+#[test]
 fn a_program_that_does_not_exist_is_an_error() {
     let mut supervisor = Supervisor::start(&["/nonexistent".to_owned()]);
     assert_eq!(supervisor.process.wait().expect("the process ends").code(), Some(1));

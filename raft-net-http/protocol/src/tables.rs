@@ -25,6 +25,9 @@ pub struct RowsRequest {
     /// Selects only the duplicates of a unique index.
     #[serde(default)]
     pub duplicates: bool,
+    /// Selects only the rows that the node can't decode, or for which an index function panics.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub faulty: bool,
     /// The `next` of the previous page.
     pub after: Option<String>,
     /// Default: [`PAGE_ROWS_MAX`].
@@ -56,6 +59,8 @@ pub enum RowChange {
     Put(String),
     /// A line from [`RowChanged`] or from `replay`.
     Undo(String),
+    /// Replaces all entries of the index with this name.
+    Reindex(String),
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -22,7 +22,7 @@ use crate::{
     leading::state_in,
     offline::{
         correction::refusal,
-        live_rows::{Draft, convert, correction_line, row_line, with_fields},
+        live_rows::{Draft, convert, correction_line, recoded, row_line, with_fields},
     },
 };
 
@@ -35,6 +35,8 @@ trait Replica: Send + Sync {
 
     fn submit(&self, correction: Correction)
     -> LocalBoxFuture<'_, Result<(LogIndex, Corrected), WriteError>>;
+
+    fn logs_commands(&self) -> LocalBoxFuture<'_, bool>;
 }
 
 impl<S: Store> Replica for Node<Sessions<StoreMachine<S>>> {
@@ -52,6 +54,10 @@ impl<S: Store> Replica for Node<Sessions<StoreMachine<S>>> {
         correction: Correction,
     ) -> LocalBoxFuture<'_, Result<(LogIndex, Corrected), WriteError>> {
         Box::pin(self.correct(correction))
+    }
+
+    fn logs_commands(&self) -> LocalBoxFuture<'_, bool> {
+        Box::pin(async { self.status().await.logs_commands })
     }
 }
 
@@ -97,6 +103,7 @@ impl Tables for OperatorTables {
                 RowChange::Delete { table, key } => self.edit(table, key, None).await,
                 RowChange::Put(line) => self.import(line, Draft::put).await,
                 RowChange::Undo(line) => self.import(line, Draft::undo).await,
+                RowChange::Reindex(index) => self.reindex(index).await,
             }?;
             let (key, old, new) = (key.into(), old.map(Into::into), new.map(Into::into));
             let correction = Correction { version: self.version, caller, table, key, old, new };
@@ -112,13 +119,20 @@ impl Tables for OperatorTables {
 
 impl OperatorTables {
     async fn select(&self, request: RowsRequest) -> Result<Selected, ApiError> {
-        let RowsRequest { table: name, prefix, duplicates, after, limit } = request;
+        let RowsRequest { table: name, prefix, duplicates, faulty, after, limit } = request;
         let limit: usize = limit.unwrap_or(PAGE_ROWS_MAX);
         if !(1..=PAGE_ROWS_MAX).contains(&limit) {
             return Err(invalid(format_args!("`limit` must be from 1 to {PAGE_ROWS_MAX}")));
         }
         let after = after.map(|it| it.parse()).transpose().map_err(invalid)?;
-        let selection = Selection { name: name.clone(), prefix, only_duplicates: duplicates, after, limit };
+        let selection = Selection {
+            name: name.clone(),
+            prefix,
+            only_duplicates: duplicates,
+            only_faulty: faulty,
+            after,
+            limit,
+        };
         self.replica.select(selection).await?.map_err(|error| match error {
             SelectError::Unknown => unknown(&name),
             SelectError::Invalid(cause) => invalid(cause),
@@ -160,9 +174,32 @@ impl OperatorTables {
         let (_, old) = self.select(request).await?.rows.pop().ok_or_else(missing)?;
         let edited = convert(move || {
             let new: Option<Vec<u8>> = fields.map(|it| with_fields(&types, &old, &it)).transpose()?;
-            Ok(Draft { table, key, old: Some(old), new })
+            Ok((recoded(&types, &old).is_some(), Draft { table, key, old: Some(old), new }))
         });
-        edited.await.map_err(invalid)
+        let (is_decodable, draft): (bool, Draft) = edited.await.map_err(invalid)?;
+        if is_decodable { Ok(draft) } else { self.after_switch(draft).await }
+    }
+
+    async fn reindex(&self, name: String) -> Result<Draft, ApiError> {
+        let info: TableInfo =
+            self.list().into_iter().find(|it| it.name == name).ok_or_else(|| unknown(&name))?;
+        let problem: &str = match info.state {
+            _ if info.table.is_none() => "is no index",
+            TableState::Waiting { .. } => "has not begun to fill",
+            TableState::Dropping { .. } | TableState::Dropped => "was dropped",
+            _ => return self.after_switch(Draft::reindex(name)).await,
+        };
+        Err(ApiError::new(ErrorKind::Conflict, format!("`{name}` {problem}; see `raftctl table`")))
+    }
+
+    /// Refuses a correction that release 0.2.0 could not apply.
+    async fn after_switch(&self, draft: Draft) -> Result<Draft, ApiError> {
+        let message: &str =
+            "this correction needs a store that logs rows; upgrade all members, and remove `version_max`";
+        match self.replica.logs_commands().await {
+            true => Err(ApiError::new(ErrorKind::Conflict, message)),
+            false => Ok(draft),
+        }
     }
 
     async fn import(

@@ -13,6 +13,7 @@ mod mixed;
 mod operators;
 mod queues;
 mod reads;
+mod releases;
 mod replicas;
 mod tables;
 mod transactions;

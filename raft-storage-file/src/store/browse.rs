@@ -15,7 +15,7 @@ use crate::store_format::Row;
 /// A page ends with the row that reaches this size.
 const PAGE_BYTES: usize = 1 << 20;
 
-/// A search for duplicates ends its page after this many entries, even if it has found none.
+/// A search for duplicates or faulty rows ends its page after this many entries, even if it has found none.
 const SEARCHED_MAX: usize = 20_000;
 
 /// Which rows a page has.
@@ -26,6 +26,8 @@ pub struct Selection {
     pub prefix: Vec<String>,
     /// Keeps only the rows whose key in a unique index is also that of another row.
     pub only_duplicates: bool,
+    /// Keeps only the rows that this build can't decode, or for which an index function panics.
+    pub only_faulty: bool,
     /// Where the previous page has ended.
     pub after: Option<Cursor>,
     /// The maximum number of rows.
@@ -115,6 +117,13 @@ impl View<'_> {
         if selection.only_duplicates && !index.is_some_and(|it| it.info().is_unique) {
             return Err(SelectError::Invalid(format!("`{}` is no unique index", selection.name)));
         }
+        if let Some(index) = index.filter(|_| selection.only_faulty) {
+            return Err(SelectError::Invalid(format!(
+                "name the table of the index, `{}`",
+                index.info().table
+            )));
+        }
+        self.refuse_misfit(&selection.name)?;
         let parts: Vec<u8> =
             source.types().0.parse_prefix(&selection.prefix).map_err(SelectError::Invalid)?;
         let prefix: Vec<u8> = [&name[..], &parts].concat();
@@ -133,6 +142,7 @@ impl View<'_> {
             let row: Option<Row> = match index {
                 // The head of a queue is no event.
                 None if key == name && table.identity().1.is_queue() => None,
+                None if selection.only_faulty && !self.is_faulty(&selection.name, &key, &value)? => None,
                 None => Some((key[name.len()..].to_vec(), value)),
                 Some(index) => {
                     let own: &[u8] = index.key_of_row(&key[name.len()..]).unwrap_or_default();

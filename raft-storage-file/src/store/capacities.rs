@@ -21,6 +21,13 @@ pub(super) struct Capacities {
     /// Whether they began with rows that had none. Release 0.1.6 then omits them from its snapshots.
     is_inherited: bool,
     queues: BTreeMap<String, Capacity>,
+    /// The build of the last leader, or 0 before the switch. Other builds check the rows that it logs.
+    #[serde(default, skip_serializing_if = "is_unknown")]
+    pub(super) writer: u64,
+}
+
+fn is_unknown(writer: &u64) -> bool {
+    *writer == 0
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -48,7 +55,11 @@ impl Capacities {
     /// itself.
     pub(super) fn inherited(&self) -> Capacities {
         let queues = self.queues.clone().into_iter().filter(|(_, it)| it.source != Source::Set);
-        Capacities { is_inherited: true, queues: queues.collect() }
+        Capacities { is_inherited: true, queues: queues.collect(), writer: 0 }
+    }
+
+    pub(super) fn written_by(self, writer: u64) -> Capacities {
+        Capacities { writer, ..self }
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Capacities, StoreError> {

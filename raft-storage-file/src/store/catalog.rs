@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use raft_actor::{Encoding, entry::SnapshotMeta};
 
-pub(super) use super::table::catalog::{CATALOG, Catalog, Dropped, IndexHead};
+pub(super) use super::table::catalog::{CATALOG, Catalog, Dropped, IndexHead, Rebuild};
 use super::{
     error::StoreError,
     key::row_key,
     table::{AnyIndex, Schema},
-    transaction::Transaction,
+    transaction::{Transaction, View},
 };
 
 /// What a declaration asks for once its version is in force.
@@ -46,22 +46,13 @@ impl Catalog {
         if version > own_version {
             return Ok(());
         }
+        // After the switch, the catalog says which version has begun.
         if position.membership.logs_rows() {
-            return self.check_switched(schema, version, has_rows);
+            return self.compare(schema, (version, self.version), has_rows);
         }
         // The entry that raises the version still has the old one.
         let has_begun: bool = position.last > position.membership_log_id;
         self.compare(schema, (version, if has_begun { version } else { 0 }), has_rows)
-    }
-
-    /// Does the same after the switch, when the catalog says which version has begun.
-    pub(super) fn check_switched(
-        &self,
-        schema: Schema,
-        members_version: u32,
-        has_rows: &dyn Fn(&str) -> Result<bool, StoreError>,
-    ) -> Result<(), StoreError> {
-        self.compare(schema, (members_version, self.version), has_rows)
     }
 
     /// `begun` is the version whose fills and drops must all have begun, or 0.
@@ -106,6 +97,20 @@ impl Catalog {
                  `.until({next})`, and set `VERSION` to {next}"
             )),
         }
+    }
+}
+
+impl View<'_> {
+    /// Fails if this build declares other tables or indexes than a state after the switch has.
+    pub(super) fn check_declarations(&self) -> Result<(), StoreError> {
+        let (catalog, has_rows) = (self.catalog()?, &|name: &str| self.has_rows(name));
+        catalog.compare(
+            self.schema,
+            (self.members_version.max(catalog.version), catalog.version),
+            has_rows,
+        )?;
+        self.capacities.check_shapes(self.schema, has_rows)?;
+        self.capacities.check_names(self.schema, has_rows)
     }
 }
 

@@ -9,6 +9,7 @@ use raft_actor::{
 };
 
 use super::{
+    entries::Author,
     error::StoreError,
     key::row_key,
     table::{AnyTable, Kind, Schema},
@@ -29,26 +30,36 @@ impl Schema {
             .ok_or_else(|| StoreError::undecodable(name, "its key has another type"))
     }
 
-    /// Fails unless this build can decode the row before and after a correction.
+    /// Fails unless this build can decode the row after a correction.
     pub(super) fn check_correction(self, correction: &Correction) -> Result<(), StateMachineError> {
+        if correction.is_reindex() {
+            return Ok(());
+        }
         let (_, key) = self.row_of(correction)?;
-        Ok(correction.old.iter().chain(&correction.new).try_for_each(|value| self.check_row(&key, value))?)
+        Ok(correction.new.iter().try_for_each(|value| self.check_row(&key, value))?)
     }
 }
 
 impl Transaction<'_> {
     pub(super) fn correct(&mut self, correction: &Correction) -> Result<Corrected, StoreError> {
+        if correction.is_reindex() && !self.is_plain() {
+            return Ok(if self.reindex(&correction.table)? { Corrected::Done } else { Corrected::Dropped });
+        }
         let (table, key) = self.schema.row_of(correction)?;
         if self.catalog()?.dropped.contains_key(&correction.table) {
             return Ok(Corrected::Dropped);
         }
-        // The bytes of equal values differ between replicas, so this compares their digests.
-        let digest = |value: Option<&[u8]>| value.map(|it| self.schema.hash_row(&key, it)).transpose();
-        if digest(self.get_raw(&key)?.as_deref())? != digest(correction.old.as_deref())? {
+        let (stored, old) = (self.get_raw(&key)?, correction.old.as_deref());
+        // Replicas have other bytes for a value before the switch, so one that can't decode it must not
+        // guess.
+        for value in stored.as_deref().into_iter().chain(old).filter(|_| self.is_plain()) {
+            self.schema.check_row(&key, value)?;
+        }
+        if !self.schema.are_equal(&key, stored.as_deref(), old) {
             return Ok(Corrected::Changed);
         }
-        let written = self.set_row(table.identity().0, &key, correction.new.as_deref().map(<[u8]>::to_vec));
-        match written {
+        let new: Option<Vec<u8>> = correction.new.as_deref().map(<[u8]>::to_vec);
+        match self.set_row(Author::Operator, table.identity().0, &key, new) {
             Err(error) if error.is_duplicate() => Ok(Corrected::Duplicate),
             written => written.map(|_| Corrected::Done),
         }

@@ -155,6 +155,14 @@ impl Database {
         self.file().map_or(0, |file| file.facts.build.load(Ordering::Relaxed))
     }
 
+    /// Lets the next flush record that a restart must check the rows again.
+    pub(super) fn unmark_if_misfit(&self) -> Result<(), StoreError> {
+        if !self.health.misfits.is_empty() || self.health.misfits.wants_pass() {
+            self.file()?.facts.build.store(0, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
     /// Returns the size of the rows and the idempotency keys.
     pub(super) fn size(&self) -> Size {
         let mut size: Size = self.file().map(|file| file.facts.size()).unwrap_or_default();

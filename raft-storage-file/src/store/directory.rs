@@ -155,11 +155,11 @@ impl Directory {
     pub(super) fn replace(
         &self,
         records: &Records,
-        (bytes, are_decodable): (u64, bool),
+        (bytes, is_checked): (u64, bool),
         next_row: &mut dyn FnMut() -> Result<Option<Row>, StateMachineError>,
     ) -> Result<Database, StateMachineError> {
         self.prepare(bytes)?;
-        let renamed = self.fill(records, are_decodable, next_row).and_then(|database| {
+        let renamed = self.fill(records, is_checked, next_row).and_then(|database| {
             // The rename of the database decides. Checksums that don't fit it only cost a verification.
             for (from, to) in UNFINISHED.into_iter().zip(STORE_FILES).rev() {
                 let from = self.path.join(from);
@@ -195,7 +195,7 @@ impl Directory {
     fn fill(
         &self,
         records: &Records,
-        are_decodable: bool,
+        is_checked: bool,
         next_row: &mut dyn FnMut() -> Result<Option<Row>, StateMachineError>,
     ) -> Result<Database, StateMachineError> {
         let (health, [path, checksums]) = (Health::new(&self.path), UNFINISHED.map(|it| self.path.join(it)));
@@ -205,7 +205,7 @@ impl Directory {
             self.attach(StoreFile::open(files, false, health.clone())?, self.lock_database(&path)?, &path)
         })?;
         let facts = &handles.file.facts;
-        facts.build.store(if are_decodable { self.build } else { 0 }, Ordering::Relaxed);
+        facts.build.store(if is_checked { self.build } else { 0 }, Ordering::Relaxed);
         let (mut next, mut size) = (next_row()?, Size::default());
         loop {
             let mut write = health.guard(|| Ok(redb.begin_write()?))?;

@@ -37,6 +37,7 @@ use super::{
     opening::Place,
     queue::Head,
     queue_readers::QueueReaders,
+    rehearsal::Offline,
     snapshot::Reader,
     table::Schema,
     transaction::{Transaction, View},
@@ -137,17 +138,24 @@ impl Dump {
     }
 
     /// Checks that this build can decode all rows of a snapshot. With its `position`, also checks the
-    /// declarations of indexes and dropped tables, as a node does.
+    /// declarations and the indexes, as a node does.
     pub fn check(self, snapshot: &mut dyn Read, position: Option<&SnapshotMeta>) -> Result<()> {
         let mut rows = Reader::new(snapshot, self.schema)?;
-        while rows.next_row()?.is_some() {}
-        position.map_or(Ok(()), |position| rows.check_catalog(self.version, position))
+        let needs_copy: bool = position.is_some() && self.schema.indexes().next().is_some();
+        let copy: Option<Arc<Database>> = needs_copy.then(|| copy_of(&mut rows)).transpose()?;
+        while copy.is_none() && rows.next_decodable_row()?.is_some() {}
+        position.map_or(Ok(()), |position| rows.check_declarations(self.version, position))?;
+        copy.map_or(Ok(()), |database| self.offline(&database).check(false))
+    }
+
+    fn offline(self, database: &Arc<Database>) -> Offline<'_> {
+        Offline { database, schema: self.schema, version: self.version }
     }
 
     /// Visits the items of a snapshot, in the order of their keys.
     pub fn read(self, snapshot: &mut dyn Read, visit: &mut dyn FnMut(Item<'_>) -> Result<()>) -> Result<()> {
         let mut rows = Reader::new(snapshot, self.schema)?;
-        while let Some((stored, value)) = rows.next_row()? {
+        while let Some((stored, value)) = rows.next_decodable_row()? {
             let mut rest = &*stored;
             let name = take_table_name(&mut rest).unwrap_or_default();
             match self.table(&name) {
@@ -219,10 +227,7 @@ impl Dump {
     /// Returns the tables of a snapshot, and its waiting events.
     pub fn load(self, snapshot: &mut dyn Read) -> Result<(View<'static>, BTreeSet<EventKey>)> {
         self.schema.check(self.version)?;
-        let (mut rows, directory) =
-            (Reader::new(snapshot, self.schema)?, scratch(&env::temp_dir()).directory(CACHE_BYTES, 0));
-        let database = Arc::new(directory.replace(&Records::new(), (0, true), &mut || rows.next_row())?);
-        database.load_capacities(true)?;
+        let database: Arc<Database> = copy_of(&mut Reader::new(snapshot, self.schema)?)?;
         for (name, waiting) in unlisted::find(&View::current(&database, self.schema))? {
             if waiting > 0 {
                 let advice = "list it, and move it as a whole, or let it drain before the backup";
@@ -263,15 +268,9 @@ impl Dump {
         scratch(folder).directory(CACHE_BYTES, 0).create()
     }
 
-    fn write(self, database: &Database, fill: Fill<'_>) -> Result<()> {
+    fn write(self, database: &Arc<Database>, fill: Fill<'_>) -> Result<()> {
         let mut fill = Some(fill);
-        database.write(&mut |write| {
-            let mut tables = Transaction::new(write, database, self.schema)?;
-            fill.take().map_or(Ok(()), |fill| fill(&mut tables))?;
-            tables.confirm(Ok(()))?;
-            database.end_batch(write, tables.change, &tables.capacities)?;
-            Ok(Vec::new())
-        })?;
+        self.offline(database).write(&mut |tables| fill.take().map_or(Ok(()), |fill| fill(tables)))?;
         Ok(database.sync()?)
     }
 
@@ -285,9 +284,26 @@ impl Dump {
     }
 }
 
+/// Returns a temporary database with these rows.
+fn copy_of(rows: &mut Reader<'_>) -> Result<Arc<Database>> {
+    let directory = scratch(&env::temp_dir()).directory(CACHE_BYTES, 0);
+    let database =
+        Arc::new(directory.replace(&Records::new(), (0, true), &mut || rows.next_decodable_row())?);
+    database.load_capacities(true)?;
+    Ok(database)
+}
+
 fn scratch(folder: &Path) -> Place {
     let (disk, data): (_, PathBuf) = (Arc::new(ScratchDisk::new(folder)), folder.join("(temporary)"));
-    Place { disk, is_exposed: false, data, node: NodeId(1), self_repair: false, sees_all_entries: true }
+    Place {
+        disk,
+        is_exposed: false,
+        data,
+        node: NodeId(1),
+        self_repair: false,
+        sees_all_entries: true,
+        is_offline: true,
+    }
 }
 
 fn copy(from: &Path, disk: &dyn Disk, to: &Path) -> io::Result<()> {

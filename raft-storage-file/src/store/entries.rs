@@ -3,12 +3,15 @@
 //! An entry is a row without a value. Its key is the name of the index, the row's key in the index, and the
 //! row's own key.
 
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    sync::atomic::Ordering,
+};
 
 use super::{
     error::{Cause, StoreError},
-    key::{Encode, after, row_key},
-    table::AnyIndex,
+    key::{after, row_key},
+    table::{AnyIndex, IndexInfo},
     transaction::{Transaction, View},
 };
 
@@ -20,8 +23,33 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    pub(super) fn size(&self) -> usize {
-        self.bytes.len()
+    pub(super) fn key(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// Why this build can't compute the entry of a row.
+pub(super) enum NoEntry {
+    Undecodable(StoreError),
+    Panicked,
+}
+
+/// Returns the entry of a row in one index, and survives a panic of the application.
+pub(super) fn guarded_entry(
+    index: &dyn AnyIndex,
+    key: &[u8],
+    value: &[u8],
+) -> Result<Option<Entry>, NoEntry> {
+    let table: &str = index.info().table;
+    match catch_unwind(AssertUnwindSafe(|| entries_of(&[index], key, Some(value)))) {
+        Ok(entries) => entries.map(|mut it| it.pop().flatten()).map_err(NoEntry::Undecodable),
+        Err(_) => {
+            let decode = || index.decode(&key[row_key(table, &()).len()..], value).is_ok();
+            Err(match catch_unwind(AssertUnwindSafe(decode)) {
+                Ok(true) => NoEntry::Panicked,
+                _ => NoEntry::Undecodable(StoreError::undecodable(table, "its type has panicked")),
+            })
+        }
     }
 }
 
@@ -83,49 +111,46 @@ impl View<'_> {
         indexes.iter().map(entry).collect()
     }
 
-    /// Checks a row or an entry for a new build: its functions must not panic, and must give the stored
-    /// entries.
-    pub(super) fn check_entries(&self, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
-        let mut rest: &[u8] = key;
-        let name: String = String::take_from(&mut rest).unwrap_or_default();
-        for index in self.schema.indexes().filter(|it| [it.info().name, it.info().table].contains(&&*name)) {
-            let (info, head) = (index.info(), self.catalog()?.indexes.get(index.info().name));
-            let entry_of = |key: &[u8], value: Option<&[u8]>| -> Result<Option<Entry>, StoreError> {
-                let derived = catch_unwind(AssertUnwindSafe(|| entries_of(&[index], key, value)));
-                let panicked = format!("the function of the index `{}` has panicked for a row", info.name);
-                Ok(derived.map_err(|_| StoreError::new(panicked))??.pop().flatten())
-            };
-            let fits: bool = if name == info.table {
-                let is_filled: bool =
-                    head.is_some_and(|it| it.below.as_ref().is_none_or(|below| key >= below));
-                match entry_of(key, Some(value))? {
-                    Some(entry) if is_filled => self.get_raw(&entry.bytes)?.is_some(),
-                    _ => true,
-                }
-            } else if head.is_some() {
-                let row: Vec<u8> =
-                    [&row_key(info.table, &()), index.key_of_row(rest).unwrap_or_default()].concat();
-                entry_of(&row, self.get_raw(&row)?.as_deref())?.is_some_and(|entry| entry.bytes == key)
-            } else {
-                true
-            };
-            if !fits {
-                return Err(StoreError::new(format!(
-                    "the function of the index `{}` gives other keys than the stored ones; restore it, and \
-                     add an index with a new name",
-                    info.name
-                )));
-            }
+    /// Fails if an operator has emptied an index that requests rely on, and it is not complete again.
+    pub(super) fn refuse_rebuilt(&self, IndexInfo { name, since, .. }: &IndexInfo) -> Result<(), StoreError> {
+        if self.catalog()?.indexes.get(*name).is_some_and(|it| it.is_rebuilding())
+            && *since <= self.version()?
+        {
+            let message = format!("an operator rebuilds the index `{name}`; try again later");
+            return self.noted(Err(StoreError::of(Cause::Later, message)));
         }
         Ok(())
     }
 }
 
+/// Who writes a row.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Author {
+    Application,
+    /// May replace an undecodable row, and mend the table of a unique index that is rebuilt.
+    Operator,
+}
+
 impl Transaction<'_> {
+    /// Reads a whole index to find the entry of a row that this build can't decode.
+    fn search_entry(&mut self, index: &dyn AnyIndex, key: &[u8]) -> Result<Option<Entry>, StoreError> {
+        let (progress, start) = (self.overlay().progress.clone(), row_key(index.info().name, &()));
+        let own_key: &[u8] = &key[row_key(index.info().table, &()).len()..];
+        for entry in self.raw_scan(&start, Some(&after(start.clone())))? {
+            let (bytes, _) = entry?;
+            progress.store(true, Ordering::Relaxed);
+            if bytes.ends_with(own_key) && index.key_of_row(&bytes[start.len()..]) == Some(own_key) {
+                return Ok(Some(Entry { own_key_at: bytes.len() - own_key.len(), bytes }));
+            }
+        }
+        Ok(None)
+    }
+
     /// Writes or removes a row together with its entries, and returns whether a removed one was there. A
     /// duplicate changes nothing, so the application may ignore that error.
     pub(super) fn set_row(
         &mut self,
+        author: Author,
         table: &str,
         key: &[u8],
         value: Option<Vec<u8>>,
@@ -135,9 +160,23 @@ impl Transaction<'_> {
         if indexes.is_empty() {
             return self.set(key, value);
         }
+        for info in indexes.iter().map(|it| it.info()) {
+            self.refuse_misfit(info.name)?;
+            if info.is_unique && author == Author::Application {
+                self.refuse_rebuilt(info)?;
+            }
+        }
         let heads = &self.catalog()?.indexes;
-        indexes.retain(|index| heads.contains_key(index.info().name));
-        let old: Vec<Option<Entry>> = self.noted(self.stored_entries(&indexes, key))?;
+        indexes.retain(|index| heads.get(index.info().name).is_some_and(|it| !it.is_emptying()));
+        let is_undecodable = |value: Vec<u8>| self.schema.check_row(key, &value).is_err();
+        let old: Vec<Option<Entry>> = if author == Author::Operator
+            && !self.is_plain()
+            && self.get_raw(key)?.is_some_and(is_undecodable)
+        {
+            indexes.iter().map(|index| self.search_entry(*index, key)).collect::<Result<_, _>>()?
+        } else {
+            self.noted(self.stored_entries(&indexes, key))?
+        };
         let new: Vec<Option<Entry>> = self.noted(entries_of(&indexes, key, value.as_deref()))?;
         let changes = || indexes.iter().zip(old.iter().zip(&new)).filter(|(_, (old, new))| old != new);
         for (index, (_, new)) in changes().filter(|(index, _)| index.info().is_unique) {
@@ -151,7 +190,7 @@ impl Transaction<'_> {
         }
         for (index, (old, new)) in changes() {
             if let Some(old) = old {
-                self.remove_entry(*index, old)?;
+                self.remove_entry(*index, old, key)?;
             }
             if let Some(new) = new {
                 self.set_derived(&new.bytes, Some(Vec::new()))?;
@@ -160,12 +199,16 @@ impl Transaction<'_> {
         self.set(key, value)
     }
 
-    fn remove_entry(&mut self, index: &dyn AnyIndex, entry: &Entry) -> Result<(), StoreError> {
-        let name: &str = index.info().name;
-        if self.set_derived(&entry.bytes, None)?
-            && self.catalog()?.indexes.get(name).is_some_and(|head| head.duplicates > 0)
-            && self.has_duplicate(entry)?
-        {
+    /// `row` is the key of the entry's row.
+    fn remove_entry(&mut self, index: &dyn AnyIndex, entry: &Entry, row: &[u8]) -> Result<(), StoreError> {
+        let (name, was_there): (&str, bool) = (index.info().name, self.set_derived(&entry.bytes, None)?);
+        let Some(head) = self.catalog()?.indexes.get(name) else { return Ok(()) };
+        // The check of this build has not reached the row yet. Its real entry would stay behind.
+        if !was_there && head.has_filled(row) {
+            self.note_wrong_index(index, row);
+            return self.refuse_misfit(name);
+        }
+        if was_there && head.duplicates > 0 && self.has_duplicate(entry)? {
             self.change_catalog(|it| it.indexes.get_mut(name).into_iter().for_each(|it| it.duplicates -= 1))?;
         }
         Ok(())

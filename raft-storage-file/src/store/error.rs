@@ -4,13 +4,15 @@ use std::{fmt, io, panic::resume_unwind};
 
 use raft_actor::OutboxFull;
 
+use super::check::advice_for_rows;
+
 /// The store refuses a write, a table does not match its declaration, or the database has failed. Pass it on
 /// with `?`. The command then changes nothing, and its client gets:
 ///
 /// | Cause | Status | A retry with the same key |
 /// |---|---|---|
 /// | An existing key, or a duplicate in a unique index | 409 | gets the same |
-/// | [`NotReady`], [`OutboxFull`] or an undecodable row | 503 | runs the command again |
+/// | [`NotReady`], [`OutboxFull`], or data that does not fit the build | 503 | runs the command again |
 /// | Anything else | 400 | gets the same |
 ///
 /// To return an output of your own for the first row, test [`StoreError::is_duplicate`].
@@ -44,7 +46,7 @@ impl StoreError {
         if let Cause::Duplicate { index } = self.cause { index } else { None }
     }
 
-    /// Returns whether this is a [`NotReady`] or an [`OutboxFull`]. This is public only for `raft-service`.
+    /// Returns whether a client gets this text with status 503. This is public only for `raft-service`.
     #[doc(hidden)]
     pub fn is_temporary(&self) -> bool {
         matches!(self.cause, Cause::Later)
@@ -90,18 +92,22 @@ impl StoreError {
 
     /// A query can fail only by unwinding, which the node turns into an error for the client.
     pub(super) fn fail_query<T>(self) -> T {
-        if self.is_temporary() {
-            resume_unwind(Box::new(raft_actor::ReadError::Unreachable { reason: self.message }));
-        }
-        self.raise()
+        let reason: String = match self.cause {
+            Cause::Later => self.message,
+            // The cause can quote a stored value.
+            Cause::Undecodable => {
+                tracing::error!("a read has failed: {self}");
+                "this node cannot decode a row that the query needs; see its log".to_owned()
+            }
+            _ => return self.raise(),
+        };
+        resume_unwind(Box::new(raft_actor::ReadError::Unreachable { reason }))
     }
 
     pub(super) fn undecodable(table: &str, cause: impl fmt::Display) -> StoreError {
         StoreError::of(
             Cause::Undecodable,
-            format!(
-                "cannot decode a row of the table `{table}`: {cause}; run a build whose types match the data"
-            ),
+            format!("cannot decode a row of the table `{table}`: {cause}; {}", advice_for_rows(table)),
         )
     }
 }

@@ -9,17 +9,22 @@ use std::{
 
 use raft_actor::internal::DatabaseFailure;
 
-use super::error::StoreError;
+use super::{error::StoreError, misfits::Misfits};
 
 #[derive(Debug)]
 pub(super) struct Health {
     pub(super) directory: PathBuf,
     failure: OnceLock<StoreError>,
+    pub(super) misfits: Misfits,
 }
 
 impl Health {
     pub(super) fn new(directory: &Path) -> Arc<Health> {
-        Arc::new(Health { directory: directory.to_owned(), failure: OnceLock::new() })
+        Arc::new(Health {
+            directory: directory.to_owned(),
+            failure: OnceLock::new(),
+            misfits: Misfits::default(),
+        })
     }
 
     pub(super) fn failure(&self) -> Option<DatabaseFailure> {

@@ -40,7 +40,8 @@ use super::{
 /// ```
 ///
 /// The function must depend only on the row, and must never change for a row that exists. To change it,
-/// declare an index with a new name, and drop the old one with [`Index::until`].
+/// declare an index with a new name, and drop the old one with [`Index::until`]. A node whose function gives
+/// other keys than the stored ones does not use the index.
 #[derive(Debug)]
 pub struct Index<K, V, I> {
     pub(super) info: IndexInfo,

@@ -26,25 +26,63 @@ fn flattened(shape: &Shape) -> String {
     format!("({})", parts(shape).join(", "))
 }
 
+/// Returns whether the table with this name has rows.
+pub(super) type HasRows<'a> = &'a dyn Fn(&str) -> Result<bool, StoreError>;
+
+/// Declarations that do not fit the stored ones, each with its message.
+type Mismatches = Vec<(&'static str, String)>;
+
+fn refuse_first(mismatches: Mismatches) -> Result<(), StoreError> {
+    mismatches.into_iter().next().map_or(Ok(()), |(_, message)| Err(StoreError::new(message)))
+}
+
 impl Capacities {
-    /// Fails if this build declares another shape for a table that has rows.
-    pub(super) fn check_shapes(
+    pub(super) fn check_shapes(&self, schema: Schema, has_rows: HasRows<'_>) -> Result<(), StoreError> {
+        refuse_first(self.other_shapes(schema, has_rows)?)
+    }
+
+    pub(super) fn check_names(&self, schema: Schema, has_rows: HasRows<'_>) -> Result<(), StoreError> {
+        refuse_first(self.renamed(schema, has_rows)?)
+    }
+
+    /// Returns the tables that have rows, and for which this build declares another shape.
+    pub(super) fn other_shapes(
         &self,
         schema: Schema,
-        has_rows: &dyn Fn(&str) -> Result<bool, StoreError>,
-    ) -> Result<(), StoreError> {
+        has_rows: HasRows<'_>,
+    ) -> Result<Mismatches, StoreError> {
+        let mut found: Mismatches = Vec::new();
         for (name, stored) in self.names().filter_map(table_and_shape) {
-            if let Some(declared) = schema.named(name).map(|table| flattened(&table.types().0))
-                && declared != stored
-                && has_rows(name)?
-            {
-                return Err(StoreError::new(format!(
+            let Some(table) = schema.named(name) else { continue };
+            let declared: String = flattened(&table.types().0);
+            if declared != stored && has_rows(name)? {
+                let message = format!(
                     "the table `{name}` has rows with the key `{stored}`, but this build declares \
                      `{declared}`; keep the stored key, add a table, and move the rows with commands"
-                )));
+                );
+                found.push((table.identity().0, message));
             }
         }
-        Ok(())
+        Ok(found)
+    }
+
+    /// Returns the new tables, if this build also lacks one that has rows. An earlier build only lacks
+    /// tables.
+    pub(super) fn renamed(&self, schema: Schema, has_rows: HasRows<'_>) -> Result<Mismatches, StoreError> {
+        let stored = || self.names().filter_map(table_and_shape).map(|(name, _)| name);
+        let listed = schema.0.iter().filter(|it| it.as_index().is_none()).map(|it| it.identity().0);
+        let new: Vec<&'static str> = listed.filter(|name| stored().all(|it| it != *name)).collect();
+        for old in stored().filter(|name| !new.is_empty() && schema.named(name).is_none()) {
+            if has_rows(old)? {
+                let message = format!(
+                    "`Store::TABLES` lacks `{old}`, which has rows, and adds `{}`; a table can't be renamed, \
+                     so list the old name, or drop that table with `until` in a new version",
+                    new.join("`, `")
+                );
+                return Ok(new.into_iter().map(|name| (name, message.clone())).collect());
+            }
+        }
+        Ok(Vec::new())
     }
 
     /// Sets the shapes that this build declares. Unlisted tables keep theirs.
@@ -57,6 +95,6 @@ impl Capacities {
 
     /// An export has no shapes, so that a build with other keys can import it.
     pub(super) fn without_shapes(&self) -> Capacities {
-        self.with_names(|entry| table_and_shape(entry).is_none(), [])
+        self.with_names(|entry| table_and_shape(entry).is_none(), []).written_by(0)
     }
 }

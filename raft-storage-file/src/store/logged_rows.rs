@@ -11,6 +11,8 @@ use raft_actor::{StateMachineError, internal::execution::ChangedRows};
 
 use super::{
     capacities::{CAPACITIES_KEY, Capacities},
+    catalog::CATALOG,
+    error::StoreError,
     size::{Change, Size},
     transaction::Transaction,
 };
@@ -24,26 +26,47 @@ type Changed<'a> = (&'a [u8], Option<&'a [u8]>);
 type Gathered<'a> = (Range<usize>, Option<&'a [u8]>);
 
 impl Transaction<'_> {
-    /// Takes the rows of consecutive entries.
-    pub(super) fn write_logged(&mut self, entries: &[Bytes]) -> Result<(), StateMachineError> {
+    /// Takes the rows of consecutive entries. With its own `build`, it checks those of another leader's.
+    pub(super) fn write_logged(
+        &mut self,
+        entries: &[Bytes],
+        build: Option<u64>,
+    ) -> Result<(), StateMachineError> {
         let (mut keys, mut rows): (Vec<u8>, Vec<Gathered<'_>>) = Default::default();
+        let is_other = |capacities: &Capacities| build.is_some_and(|it| it != capacities.writer);
+        let mut is_foreign: bool = false;
         for entry in entries {
             let mut changed = ChangedRows::new(entry);
             while let Some((key, value)) = changed.next_row()? {
-                rows.push((keys.len()..keys.len() + key.len(), value));
-                keys.extend_from_slice(key);
+                if let (CAPACITIES_KEY, Some(capacities)) = (key, value) {
+                    self.view.capacities = Arc::new(Capacities::decode(capacities)?);
+                } else {
+                    rows.push((keys.len()..keys.len() + key.len(), value));
+                    keys.extend_from_slice(key);
+                }
             }
+            is_foreign |= is_other(&self.capacities);
         }
         // The sort is stable, so the newest change of each key comes first, and stays.
         let mut rows: Vec<Changed<'_>> =
             rows.into_iter().rev().map(|(key, value)| (&keys[key], value)).collect();
         rows.sort_by_key(|(key, _)| *key);
         rows.dedup_by_key(|(key, _)| *key);
-        if let Some((_, Some(capacities))) = rows.pop_if(|(key, _)| *key == CAPACITIES_KEY) {
-            self.view.capacities = Arc::new(Capacities::decode(capacities)?);
-        }
         self.view.catalog.take();
-        Ok(self.with_stored_rows(|table, change| write_sorted(table, &rows, change))?)
+        self.with_stored_rows(|table, change| write_sorted(table, &rows, change))?;
+        Ok(if is_foreign { self.check_written(&rows) } else { Ok(()) }?)
+    }
+
+    fn check_written(&self, rows: &[Changed<'_>]) -> Result<(), StoreError> {
+        self.check_tables()?;
+        for (key, value) in rows {
+            value.map_or(Ok(()), |value| self.check(key, value))?;
+            // A fill may have ended. Its function can have omitted rows that this build would index.
+            if key.starts_with(CATALOG.name.as_bytes()) && self.catalog()?.next_step().is_none() {
+                self.misfits().request_pass();
+            }
+        }
+        Ok(())
     }
 }
 

@@ -27,7 +27,6 @@ use super::{
     directory::{Directory, Lock, is_no_space_error},
     error::StoreError,
     export::Export,
-    key::row_key,
     monitor::Monitor,
     opening::Place,
     queue_readers::QueueReaders,
@@ -60,6 +59,8 @@ pub struct StoreMachine<S> {
     needed_bytes: u64,
     /// See [`Place::sees_all_entries`].
     sees_all_entries: bool,
+    /// See [`Place::is_offline`].
+    is_offline: bool,
     store: PhantomData<fn() -> S>,
     _lock: Lock,
 }
@@ -110,16 +111,6 @@ impl Latest {
         let queues: QueueReaders = QueueReaders::of(tables, database)?;
         Ok(Latest { view, is_switched, deadline, own_deadline, queues, database: database.clone() })
     }
-
-    /// Decodes the first row of each table, so that a build with entirely other types does not even start.
-    fn check_types(self) -> Result<Latest, StoreError> {
-        let view = View::frozen(&self.database, self.view.schema)?;
-        for table in view.schema.0 {
-            let first = view.raw_scan(&row_key(table.identity().0, &()), None)?.next().transpose()?;
-            first.map(|(key, value)| view.schema.check_row(&key, &value)).transpose()?;
-        }
-        Ok(self)
-    }
 }
 
 impl<S: Store> StoreMachine<S> {
@@ -137,13 +128,19 @@ impl<S: Store> StoreMachine<S> {
             if database.health.failure().is_some() {
                 return Ok((Latest::unusable(database, schema), scrub));
             }
-            if place.sees_all_entries {
-                let (view, position) = (View::frozen(&database, schema)?, stored_position(&database)?);
+            let position: SnapshotMeta = stored_position(&database)?;
+            let checks: bool = checks_declarations((place.sees_all_entries, place.is_offline), &position);
+            if checks {
+                let view = View::frozen(&database, schema)?;
                 view.catalog()?.check((schema, S::VERSION), &position, &|table| view.has_rows(table))?;
             }
-            let latest = Latest::load::<S>(&database)?.check_types()?;
-            // A new build must decode all rows. In a small store, this one step reads them all.
-            scrub.step(&database, 0)?;
+            let latest = Latest::load::<S>(&database)?;
+            if checks {
+                database.capacities().check_names(schema, &|table| latest.view.has_rows(table))?;
+            }
+            if !place.is_offline {
+                scrub.begin(&database)?;
+            }
             Ok((latest, scrub))
         };
         let opened = place.open(&directory, repairs, load);
@@ -159,6 +156,7 @@ impl<S: Store> StoreMachine<S> {
             unflushed_entries: 0,
             needed_bytes,
             sees_all_entries: place.sees_all_entries,
+            is_offline: place.is_offline,
             store,
             _lock: lock,
         };
@@ -236,8 +234,9 @@ impl<S: Store> StoreMachine<S> {
         mut reader: Option<snapshot::Reader<'a>>,
     ) -> Result<(), StateMachineError> {
         let position = position_in(records)?;
-        let (capacities, checks) = (self.latest.database.capacities().inherited(), self.sees_all_entries);
-        self.replace(records, (position.size_bytes, true), &capacities, &mut || {
+        let capacities: Capacities = self.latest.database.capacities().inherited();
+        let checks: bool = checks_declarations((self.sees_all_entries, self.is_offline), &position);
+        self.replace(records, (position.size_bytes, false), &capacities, &mut || {
             if let Some(chunk) = keys.as_mut().map(|keys| keys.next_chunk()).transpose()?.flatten() {
                 return Ok(Some(chunk));
             }
@@ -246,7 +245,11 @@ impl<S: Store> StoreMachine<S> {
             }
             let reader = reader.as_mut().ok_or("the snapshot has no rows")?;
             match reader.next_row()? {
-                None if checks => reader.check_catalog(S::VERSION, &position).map(|()| None),
+                None if checks => reader.check_declarations(S::VERSION, &position).map(|()| None),
+                // After the switch, only the leader stores the shapes of its keys.
+                Some((key, value)) if key == CAPACITIES_KEY && !position.membership.logs_rows() => {
+                    Ok(Some((key, Capacities::decode(&value)?.with_shapes(Schema(S::TABLES)).encode()?)))
+                }
                 row => Ok(row),
             }
         })
@@ -270,7 +273,7 @@ impl<S: Store> StoreMachine<S> {
     fn replace(
         &mut self,
         records: &Records,
-        (bytes, are_decodable): (u64, bool),
+        (bytes, is_checked): (u64, bool),
         capacities: &Capacities,
         next_row: &mut dyn FnMut() -> Result<Option<Row>, StateMachineError>,
     ) -> Result<(), StateMachineError> {
@@ -287,7 +290,7 @@ impl<S: Store> StoreMachine<S> {
         };
         let _guard = self.monitor.replacing.lock();
         let needed = bytes.max(self.needed_bytes);
-        let database = self.directory.replace(records, (needed, are_decodable), &mut rows);
+        let database = self.directory.replace(records, (needed, is_checked), &mut rows);
         let database = database.map_err(|error| self.directory.storage_error("replace", error));
         self.needed_bytes = match (database.as_ref().is_err_and(is_no_space_error), free) {
             (false, _) => 0,
@@ -304,12 +307,17 @@ impl<S: Store> StoreMachine<S> {
         let reason =
             "the node has ended the read, because it has replaced its database; try again".to_owned();
         self.latest.database.leases.end_all(&ReadError::Unreachable { reason });
-        self.monitor.follow(database.clone(), Scrub::new(Schema(S::TABLES), self.directory.build));
-        // An error would promise that the old file is still there. Instead, the next access fails.
-        self.latest = Latest::load::<S>(&database).unwrap_or_else(|error| {
-            database.health.fail_with(error);
-            Latest::unusable(database, Schema(S::TABLES))
+        database.health.misfits.inherit(&self.latest.database.health.misfits);
+        let mut scrub = Scrub::new(Schema(S::TABLES), self.directory.build);
+        let loaded: Result<Latest, StoreError> = Latest::load::<S>(&database).and_then(|latest| {
+            if self.is_offline { Ok(latest) } else { scrub.begin(&database).map(|()| latest) }
         });
+        // An error would promise that the old file is still there. Instead, the next access fails.
+        self.latest = loaded.unwrap_or_else(|error| {
+            database.health.fail_with(error);
+            Latest::unusable(database.clone(), Schema(S::TABLES))
+        });
+        self.monitor.follow(database, scrub);
         Ok(())
     }
 
@@ -342,6 +350,12 @@ impl<S: Store> StoreMachine<S> {
         }
         Ok(())
     }
+}
+
+/// Returns whether a state must have the declarations of this build. Any build can write logged rows, so
+/// `replay` checks only its final state.
+fn checks_declarations((sees_all_entries, is_offline): (bool, bool), position: &SnapshotMeta) -> bool {
+    sees_all_entries && !(is_offline && position.membership.logs_rows())
 }
 
 /// Returns the version in force, as far as this build knows it. An older build also applies the entry that

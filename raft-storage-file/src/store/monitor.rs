@@ -40,14 +40,16 @@ struct Findings {
     warning: Option<String>,
     space_warning: Option<String>,
     needs_rewrite: bool,
+    is_checking: bool,
     /// Whether the directory has the note that tells the next start about damage.
     has_note: bool,
 }
 
 impl Current {
     fn new(database: Arc<Database>, scrub: Scrub, directory: &Directory) -> Current {
-        let warning = warning_of(&scrub, &database, directory);
-        let findings = Findings { warning, has_note: directory.has_note(), ..Findings::default() };
+        let (warning, is_checking) = (warning_of(&scrub, directory), scrub.is_checking);
+        let findings =
+            Findings { warning, is_checking, has_note: directory.has_note(), ..Findings::default() };
         Current { database, scrub: Arc::new(Mutex::new(scrub)), findings }
     }
 }
@@ -114,12 +116,12 @@ impl Monitor {
         if scrub.damage.is_none() && is_gone {
             scrub.damage = Some("the file was deleted or replaced".to_owned());
         }
-        if !scrub.is_checking(database) && std::mem::take(&mut findings.has_note) {
+        if !scrub.is_checking && std::mem::take(&mut findings.has_note) {
             directory.remove_note();
         }
         work.has_more |= self.limit_growth(false);
         (work.needs_rewrite, findings.needs_rewrite) = (scrub.damage.is_some(), scrub.damage.is_some());
-        findings.warning = warning_of(&scrub, database, directory);
+        (findings.warning, findings.is_checking) = (warning_of(&scrub, directory), scrub.is_checking);
         findings.space_warning = directory.space_warning(database.size());
         Ok(work)
     }
@@ -136,7 +138,14 @@ impl DatabaseMonitor for Monitor {
 
     fn warning(&self) -> Option<String> {
         let current = lock(&self.current);
-        current.database.file().ok().and(current.findings.warning.clone())
+        let misfits =
+            current.database.health.misfits.describe().map(|it| format!("{it}; upgrade no other node"));
+        current.database.file().ok().and(misfits.or(current.findings.warning.clone()))
+    }
+
+    fn is_impaired(&self) -> bool {
+        let Current { database, findings, .. } = &*lock(&self.current);
+        database.file().is_ok() && (findings.is_checking || !database.health.misfits.is_empty())
     }
 
     fn space_warning(&self) -> Option<String> {
@@ -183,19 +192,16 @@ fn stored_catalog(database: &Arc<Database>, schema: Schema) -> Catalog {
     View::current(database, schema).catalog().cloned().unwrap_or_default()
 }
 
-fn warning_of(scrub: &Scrub, database: &Database, directory: &Directory) -> Option<String> {
+fn warning_of(scrub: &Scrub, directory: &Directory) -> Option<String> {
     let path = directory.path.display();
-    if let Some(error) = &scrub.undecodable {
-        return Some(format!("{error}; upgrade no other node"));
-    }
     if let Some(damage) = &scrub.damage {
         return Some(format!(
             "the file of the database in {path} is damaged ({damage}); the node writes a new one by itself, \
              so act only if this warning stays"
         ));
     }
-    scrub.is_checking(database).then(|| {
-        format!("the node checks that its build can read all rows in {path}; wait until it has finished")
+    scrub.is_checking.then(|| {
+        format!("the node checks that its build fits all rows in {path}; wait until it has finished")
     })
 }
 

@@ -43,6 +43,8 @@ pub struct Place {
     pub(super) self_repair: bool,
     /// A `Standalone` misses the entries without a command, so its indexes can begin late.
     pub(super) sees_all_entries: bool,
+    /// Whether this is a temporary database, which serves no request and needs no scrub.
+    pub(super) is_offline: bool,
 }
 
 impl Place {
@@ -55,6 +57,7 @@ impl Place {
             node,
             self_repair,
             sees_all_entries: true,
+            is_offline: false,
         }
     }
 

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use raft_actor::{
     ClusterTime, Encoding, LogIndex, Position, StateMachineError,
     internal::{
-        execution::{Done, Runner, Task, Undone, Work},
+        execution::{Done, Rerun, Runner, Task, Undone, Work},
         reason_of,
     },
 };
@@ -57,6 +57,7 @@ pub(super) struct Running<'a, 't> {
     pub(super) own_work: &'a mut OwnWork,
     pub(super) rules: Rules,
     pub(super) entry_bytes_max: usize,
+    pub(super) build: u64,
 }
 
 /// A transaction has ended with an error, or with a panic.
@@ -102,6 +103,21 @@ impl Running<'_, '_> {
     /// Returns the position that the application sees.
     pub(super) fn in_stored_version(&self, at: Position) -> StoreResult<Position> {
         Ok(at.with_version(self.tables.version()?))
+    }
+
+    /// Runs the work of a logged entry again.
+    pub(super) fn rerun(&mut self, at: Position, work: Rerun<'_>) -> StoreResult<Result<Done, Undone>> {
+        match work {
+            Rerun::Command(command) => {
+                (self.rules.command)(self, at, &Bytes::copy_from_slice(command), usize::MAX)
+            }
+            Rerun::Fire => {
+                let rows: Vec<u8> = self.own(Work::Fire, at)?.unwrap_or_default();
+                let (output, encoded) = (Box::new(()), Bytes::new());
+                let done = Done { output, encoded, erases: false, erases_own: false, rows };
+                Ok(self.own_work.problem().map_or(Ok(done), |it| Err(Undone::Failed(it))))
+            }
+        }
     }
 
     /// Runs a request whose result is no output of the application.

@@ -67,6 +67,7 @@ impl View<'_> {
                 "the index `{name}` is unknown; add it to `Store::TABLES`"
             ))));
         }
+        self.refuse_misfit(name).and_then(|()| self.refuse_rebuilt(&index.info))?;
         let catalog = self.catalog()?;
         let is_ready: bool = match catalog.indexes.get(name) {
             Some(head) => head.is_ready(),

@@ -68,7 +68,15 @@ pub fn simulation<W: Workload<Machine: StoredMachine>>(workload: W) -> Simulatio
 
 impl Place {
     pub(super) fn simulated(disk: Arc<SimulatedDisk>, node: NodeId, self_repair: bool) -> Place {
-        Place { disk, is_exposed: false, data: "/node".into(), node, self_repair, sees_all_entries: true }
+        Place {
+            disk,
+            is_exposed: false,
+            data: "/node".into(),
+            node,
+            self_repair,
+            sees_all_entries: true,
+            is_offline: false,
+        }
     }
 
     pub(super) fn standalone(disk: Arc<SimulatedDisk>, node: NodeId) -> Place {

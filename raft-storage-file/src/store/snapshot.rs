@@ -39,13 +39,14 @@ pub(super) fn write_part(bytes: &[u8], writer: &mut dyn Write) -> io::Result<()>
     writer.write_all(bytes)
 }
 
-/// Reads the rows of a snapshot, and checks that this build can decode them.
+/// Reads the rows of a snapshot.
 pub(super) struct Reader<'a> {
     bytes: BufReader<&'a mut dyn Read>,
     schema: Schema,
     previous_key: Vec<u8>,
     tables_with_rows: BTreeSet<String>,
     catalog: Catalog,
+    capacities: Capacities,
 }
 
 impl<'a> Reader<'a> {
@@ -59,6 +60,7 @@ impl<'a> Reader<'a> {
                 previous_key: Vec::new(),
                 tables_with_rows: BTreeSet::new(),
                 catalog: Catalog::default(),
+                capacities: Capacities::default(),
             }),
             Some([version]) => {
                 Err(format!("the snapshot has format {version} of the store; upgrade raft-service").into())
@@ -69,41 +71,38 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The row of the capacities gets the key shapes of this build.
+    /// Decodes no row of the application, but fails if this build declares another type of key.
     pub(super) fn next_row(&mut self) -> Result<Option<Row>, StateMachineError> {
         let Some((key, value)) = self.unchecked_row()? else { return Ok(None) };
         if key == CAPACITIES_KEY {
-            return Ok(Some((key, self.checked_capacities(&value)?.with_shapes(self.schema).encode()?)));
-        }
-        if let Err(error) = self.schema.check_row(&key, &value) {
-            // The shapes come last, and can name the cause.
-            while let Ok(Some((key, value))) = self.unchecked_row() {
-                if key == CAPACITIES_KEY {
-                    self.checked_capacities(&value)?;
-                }
-            }
-            return Err(error.into());
-        }
-        if key.starts_with(CATALOG.name.as_bytes()) {
+            self.capacities = Capacities::decode(&value)?;
+            self.capacities.check_shapes(self.schema, &|table| Ok(self.tables_with_rows.contains(table)))?;
+        } else if key.starts_with(CATALOG.name.as_bytes()) {
             self.catalog = Encoding::decode_row_value(&value)?;
         }
         Ok(Some((key, value)))
     }
 
+    /// Also fails unless this build can decode the row.
+    pub(super) fn next_decodable_row(&mut self) -> Result<Option<Row>, StateMachineError> {
+        let Some((key, value)) = self.next_row()? else { return Ok(None) };
+        if let Err(error) = self.schema.check_row(&key, &value) {
+            // The shapes come last, and can name the cause.
+            while self.next_row()?.is_some() {}
+            return Err(error.into());
+        }
+        Ok(Some((key, value)))
+    }
+
     /// Called after the last row, with the version of this build.
-    pub(super) fn check_catalog(
+    pub(super) fn check_declarations(
         &self,
         version: u32,
         position: &SnapshotMeta,
     ) -> Result<(), StateMachineError> {
         let has_rows = |table: &str| Ok(self.tables_with_rows.contains(table));
-        Ok(self.catalog.check((self.schema, version), position, &has_rows)?)
-    }
-
-    fn checked_capacities(&self, value: &[u8]) -> Result<Capacities, StateMachineError> {
-        let capacities = Capacities::decode(value)?;
-        capacities.check_shapes(self.schema, &|table| Ok(self.tables_with_rows.contains(table)))?;
-        Ok(capacities)
+        self.catalog.check((self.schema, version), position, &has_rows)?;
+        Ok(self.capacities.check_names(self.schema, &has_rows)?)
     }
 
     fn unchecked_row(&mut self) -> Result<Option<Row>, StateMachineError> {
@@ -116,9 +115,10 @@ impl<'a> Reader<'a> {
             return Err("the keys in the snapshot do not ascend; use another snapshot or backup".into());
         }
         self.previous_key.clone_from(&key);
-        let table = take_table_name(&mut &*key)
-            .filter(|it| self.tables_with_rows.last().is_none_or(|last| last != it));
-        self.tables_with_rows.extend(table.map(String::from));
+        let table = take_table_name(&mut &*key).ok_or("a row names no table")?;
+        if self.tables_with_rows.last().is_none_or(|last| *last != table) {
+            self.tables_with_rows.insert(table.into_owned());
+        }
         Ok(Some((key, self.part()?)))
     }
 

@@ -8,8 +8,9 @@ use std::time::Duration;
 use raft_actor::{ClusterTime, Position, internal::execution::ROW_OVERHEAD};
 
 use super::{
-    catalog::{Dropped, IndexHead, Start},
-    entries::entries_of,
+    catalog::{Dropped, IndexHead, Rebuild, Start},
+    check::function_has_panicked,
+    entries::{NoEntry, entries_of, guarded_entry},
     error::StoreError,
     key::{after, row_key},
     transaction::{Transaction, View},
@@ -63,7 +64,8 @@ impl Transaction<'_> {
             Start::Fill(index) => {
                 let (table, is_unique): (&str, bool) = (index.info().table, index.info().is_unique);
                 let below = self.has_rows(table)?.then(|| after(row_key(table, &())).into());
-                let head = IndexHead { table: table.to_owned(), is_unique, below, rows: 0, duplicates: 0 };
+                let table: String = table.to_owned();
+                let head = IndexHead { table, is_unique, below, rows: 0, duplicates: 0, rebuild: None };
                 self.change_catalog(|it| drop(it.indexes.insert(index.info().name.to_owned(), head)))
             }
             Start::Drop(name, version) => {
@@ -118,13 +120,20 @@ impl Transaction<'_> {
     /// step ends with the row that reaches `bytes_max`.
     pub(super) fn step(&mut self, due: ClusterTime, rows: usize, bytes_max: usize) -> Result<(), StoreError> {
         let catalog = self.catalog()?;
-        if let Some((name, head)) = catalog.indexes.iter().find(|(_, head)| head.below.is_some()) {
+        // A new index can be stuck, and nobody relies on it yet.
+        let filling = catalog.indexes.iter().filter(|(_, head)| head.below.is_some());
+        if let Some((name, head)) = filling.min_by_key(|(_, head)| head.rebuild.is_none()) {
             let (name, mut head): (String, IndexHead) = (name.clone(), head.clone());
-            self.fill(&name, &mut head, rows, bytes_max)?;
+            if !head.is_emptying() {
+                self.fill(&name, &mut head, rows, bytes_max)?;
+            } else if let (_, false) = self.remove_rows(&name, rows, bytes_max)? {
+                head.rebuild = Some(Rebuild::Emptied);
+            }
             self.change_catalog(|it| (it.due, _) = (due, it.indexes.insert(name, head)))
         } else if let Some((name, dropped)) = catalog.dropped.iter().find(|(_, it)| it.has_rows) {
-            let (name, mut dropped): (String, Dropped) = (name.clone(), dropped.clone());
-            self.empty(&name, &mut dropped, rows, bytes_max)?;
+            let (name, dropped): (String, Dropped) = (name.clone(), dropped.clone());
+            let (removed, has_rows) = self.remove_rows(&name, rows, bytes_max)?;
+            let dropped = Dropped { rows: dropped.rows + removed, has_rows, ..dropped };
             self.change_catalog(|it| (it.due, _) = (due, it.dropped.insert(name, dropped)))
         } else {
             Ok(())
@@ -146,9 +155,15 @@ impl Transaction<'_> {
         let mut bytes: usize = 0;
         for row in self.raw_scan(&row_key(&head.table, &()), head.below.as_deref())?.rev().take(rows) {
             let (key, value) = row?;
-            entries.append(&mut entries_of(&[index], &key, Some(&value))?);
+            entries.push(match guarded_entry(index, &key, &value) {
+                Ok(entry) => entry,
+                // The report of a failed plain entry quotes the panic.
+                Err(_) if self.is_plain() => entries_of(&[index], &key, Some(&value))?.pop().flatten(),
+                Err(NoEntry::Undecodable(error)) => return Err(error),
+                Err(NoEntry::Panicked) => return Err(StoreError::new(function_has_panicked(index.info()))),
+            });
             last = Some(key.into());
-            bytes += entries.last().and_then(Option::as_ref).map_or(0, |it| it.size() + ROW_OVERHEAD);
+            bytes += entries.last().and_then(Option::as_ref).map_or(0, |it| it.key().len() + ROW_OVERHEAD);
             if bytes >= bytes_max {
                 break;
             }
@@ -159,13 +174,21 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    fn empty(
+    /// Begins to replace all entries of an index. Returns whether the index exists.
+    pub(super) fn reindex(&mut self, name: &str) -> Result<bool, StoreError> {
+        let Some(head) = self.catalog()?.indexes.get(name).cloned() else { return Ok(false) };
+        let below = Some(after(row_key(&head.table, &())).into());
+        let head = IndexHead { below, rows: 0, duplicates: 0, rebuild: Some(Rebuild::Emptying), ..head };
+        self.change_catalog(|it| drop(it.indexes.insert(name.to_owned(), head))).map(|()| true)
+    }
+
+    /// Removes the first rows with this name. Returns their number, and whether more may follow.
+    pub(super) fn remove_rows(
         &mut self,
         name: &str,
-        dropped: &mut Dropped,
         count: usize,
         bytes_max: usize,
-    ) -> Result<(), StoreError> {
+    ) -> Result<(u64, bool), StoreError> {
         let (start, mut keys, mut bytes): (Vec<u8>, Vec<Vec<u8>>, usize) =
             (row_key(name, &()), Vec::new(), 0);
         for row in self.raw_scan(&start, Some(&after(start.clone())))?.take(count) {
@@ -176,8 +199,7 @@ impl Transaction<'_> {
                 break;
             }
         }
-        dropped.rows += keys.len() as u64;
-        dropped.has_rows = keys.len() == count || bytes >= bytes_max;
-        keys.iter().try_for_each(|key| self.set_derived(key, None).map(drop))
+        keys.iter().try_for_each(|key| self.set_derived(key, None).map(drop))?;
+        Ok((keys.len() as u64, keys.len() == count || bytes >= bytes_max))
     }
 }

@@ -22,8 +22,8 @@ use super::{
 
 /// An ordered map on disk. Declare it in [`tables!`](super::tables).
 ///
-/// Values use MessagePack, so a release can add a field with a default. The name must never change. While the
-/// table has rows, a node refuses a build whose keys have other stored parts, such as `i64` for `u64`.
+/// Values use MessagePack, so a release can add a field with a default. While the table has rows, a node
+/// refuses a build that renames it, or whose keys have other stored parts, such as `i64` for `u64`.
 ///
 /// ```
 /// # use {raft_actor::*, raft_storage_file::store::{self, *}};
@@ -296,11 +296,23 @@ impl Schema {
         self.0.iter().copied().filter(|table| table.identity().1 == Kind::Outbox)
     }
 
-    /// Returns an error if this build can't decode a row. The application's decoder can also panic.
+    /// Returns an error if this build can't decode a row.
     pub(super) fn check_row(self, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
-        let checked = catch_unwind(AssertUnwindSafe(|| self.hash_row(key, value).map(drop)));
+        self.guarded_hash(key, value).map(drop)
+    }
+
+    /// Returns whether two values for a listed table are equal. Their bytes can differ, unless they are
+    /// undecodable.
+    pub(super) fn are_equal(self, key: &[u8], first: Option<&[u8]>, second: Option<&[u8]>) -> bool {
+        let hash = |value: Option<&[u8]>| self.guarded_hash(key, value?).ok();
+        first == second || hash(first).is_some_and(|it| Some(it) == hash(second))
+    }
+
+    /// The application's decoder can also panic.
+    fn guarded_hash(self, key: &[u8], value: &[u8]) -> Result<u64, StoreError> {
+        let hash = catch_unwind(AssertUnwindSafe(|| self.hash_row(key, value)));
         let name = || String::take_from(&mut &*key).unwrap_or_default();
-        checked.unwrap_or_else(|_| Err(StoreError::undecodable(&name(), "its type has panicked")))
+        hash.unwrap_or_else(|_| Err(StoreError::undecodable(&name(), "its type has panicked")))
     }
 
     /// Decodes a row of any table, and hashes its value. Returns 0 for a table that this build does not have.

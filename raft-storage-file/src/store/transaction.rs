@@ -18,9 +18,11 @@ use super::{
     capacities::Capacities,
     cursor::{Cursor, bounds},
     database::{Database, lease::Lease},
+    entries::Author,
     error::{Cause, StoreError},
     health::Health,
     key::{Key, Prefix, after, row_key},
+    misfits::Misfits,
     overlay::{Merged, Overlay},
     size::{Change, Size},
     table::{
@@ -127,6 +129,15 @@ impl<'a> View<'a> {
         matches!(self.source, Source::Write(_))
     }
 
+    /// Returns whether a read or a run has this view. No misfit stops a plain entry or the store's own reads.
+    pub(super) fn serves_requests(&self) -> bool {
+        !matches!(self.source, Source::Write(_) | Source::Read(_))
+    }
+
+    pub(super) fn misfits(&self) -> &Misfits {
+        &self.health.misfits
+    }
+
     fn new(source: Source<'a>, database: &Database, schema: Schema) -> View<'a> {
         View {
             source,
@@ -205,7 +216,7 @@ impl<'a> View<'a> {
                 Some(until @ Some(_)) if self.catalog()?.has_dropped(name, until) => {
                     "was dropped; do not use it"
                 }
-                Some(_) => return Ok(()),
+                Some(_) => return self.refuse_misfit(name),
             };
         self.noted(Err(StoreError::new(format!("the table `{name}` {problem}"))))
     }
@@ -292,7 +303,7 @@ impl<'a> Transaction<'a> {
         if self.compares_rows {
             self.noted(check_unchanged(value, &read).map_err(|cause| refused(&cause)))?;
         }
-        self.set_row(table.name, &self.key_in(table.name, key)?, Some(encoded)).map(drop)
+        self.set_row(Author::Application, table.name, &self.key_in(table.name, key)?, Some(encoded)).map(drop)
     }
 
     /// Removes a key, and returns whether it was there.
@@ -301,7 +312,7 @@ impl<'a> Transaction<'a> {
         table: Table<K, V>,
         key: &Q,
     ) -> Result<bool, StoreError> {
-        self.set_row(table.name, &self.key_in(table.name, key)?, None)
+        self.set_row(Author::Application, table.name, &self.key_in(table.name, key)?, None)
     }
 
     pub(super) fn new(

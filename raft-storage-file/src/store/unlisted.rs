@@ -1,4 +1,4 @@
-//! Finds the tables that have rows, but are not in `Store::TABLES`, for example after a rename.
+//! Finds the tables that have rows, but are not in `Store::TABLES`, for example after a rollback.
 
 use raft_actor::Encoding;
 
@@ -32,7 +32,7 @@ pub(super) fn notice(view: &View<'_>) -> Option<String> {
     (!names.is_empty()).then(|| {
         format!(
             "`Store::TABLES` lacks {names:?}, so nothing reads or erases their rows, and {} events in them \
-             wait for a delivery. List each under its stored name.",
+             wait for a delivery. List each again in the next release.",
             waiting.iter().sum::<u64>()
         )
     })

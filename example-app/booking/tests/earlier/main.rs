@@ -1,6 +1,7 @@
 //! Starts a node of an earlier release, with only the routes that write.
 //!
 //! `BOOKING_BUILD` is `commands` or `rows` for version 1, by what its library logs, or `both` for version 2.
+//! `faulty` is the current version with a bug.
 
 #[expect(dead_code, reason = "no route reads")]
 mod by_hand;
@@ -15,16 +16,17 @@ mod login;
 use std::{env, process::ExitCode};
 
 use raft_service::{
-    Caller, Error, ErrorKind, IdempotencyKey, StrictJson,
+    Caller, Error, ErrorKind, IdempotencyKey, Position, StrictJson,
     axum::{
         Json, Router,
         extract::{Path, State},
         http::StatusCode,
         routing::{delete, get, post},
     },
-    store::{self, Store, StoreService},
+    store::{self, AnyTable, Store, StoreResult, StoreService, Transaction},
     tokio,
 };
+use serde_json::json;
 
 use crate::by_hand::{Command, Output, Refusal, Rooms, both};
 
@@ -34,7 +36,31 @@ async fn main() -> ExitCode {
         Ok("commands") => serve::<Rooms<false>>().await,
         Ok("rows") => serve::<Rooms<true>>().await,
         Ok("both") => serve::<both::Both>().await,
-        _ => panic!("set BOOKING_BUILD to commands, rows or both"),
+        Ok("faulty") => serve::<Faulty>().await,
+        _ => panic!("set BOOKING_BUILD to commands, rows, both or faulty"),
+    }
+}
+
+/// Each booking ends a second late.
+struct Faulty;
+
+impl Store for Faulty {
+    type Command = Command;
+    type Output = Output;
+    const TABLES: &[&dyn AnyTable] = current::machine::TABLES;
+    const VERSION: u32 = current::machine::Rooms::VERSION;
+
+    fn apply(tables: &mut Transaction, at: Position, mut command: Command) -> StoreResult<Output> {
+        if let Command::Hold { wanted, .. } = &mut command {
+            wanted.to += 1;
+        }
+        let command = serde_json::from_value(json!(command)).expect("the builds have the same commands");
+        let output = current::machine::Rooms::apply(tables, at, command)?;
+        Ok(serde_json::from_value(json!(output)).expect("the builds have the same outputs"))
+    }
+
+    fn is_refusal(output: &Output) -> bool {
+        output.is_err()
     }
 }
 

@@ -11,7 +11,6 @@ use bytes::Bytes;
 use super::{
     AnyMachine,
     read_back::with_read_back,
-    rerun::rerun,
     results::Results,
     skips::Skips,
     turn::{Mode, Turn},
@@ -24,8 +23,9 @@ use crate::{
     membership::{Membership, decision::Verdict},
     receipt::{Recorder, results_in},
     state_machine::{
-        Backend, Encoding, Records, StateMachineError, guarded, position_in, position_record,
-        take_failed_outside,
+        Backend, Encoding, Position, Records, StateMachineError,
+        execution::{Executor, Rehearsed, Rerun},
+        guarded, position_in, position_record, take_failed_outside,
     },
     types::{LogId, LogIndex, Term},
 };
@@ -40,6 +40,7 @@ pub struct Replayer {
     executes: bool,
     /// See [`Replayer::run_again`].
     runs_again: bool,
+    has_begun_rehearsal: bool,
 }
 
 /// What the log says about the first application of its entries.
@@ -67,6 +68,8 @@ pub struct Replayed<'a> {
     pub output: Option<Result<Bytes, StateMachineError>>,
     /// After the switch, the bytes of the [`Executed`] entry, which replace `output`. `fire` has no command.
     pub executed: Option<Bytes>,
+    /// See [`Replayer::run_again`].
+    pub rehearsed: Option<Rehearsed>,
 }
 
 /// Why a [`Replayer`] can't continue.
@@ -89,6 +92,7 @@ impl Replayer {
         Ok(Replayer {
             executes: machine.executes(),
             runs_again: false,
+            has_begun_rehearsal: false,
             machine,
             contained,
             skips,
@@ -108,7 +112,7 @@ impl Replayer {
         // The last checksum comes after the state.
         io::copy(reader, &mut io::sink()).map_err(|error| error.to_string())?;
         self.skips = Skips::new(self.machine.machine_type(), &snapshot.membership);
-        self.contained = snapshot.clone();
+        (self.contained, self.has_begun_rehearsal) = (snapshot.clone(), false);
         Ok(())
     }
 
@@ -125,8 +129,8 @@ impl Replayer {
         self.results.halts = true;
     }
 
-    /// Makes this build run the commands of executed entries, and write its own rows instead of the logged
-    /// ones.
+    /// Makes this build run the commands of executed entries, in its own version. The state still gets the
+    /// logged rows.
     pub fn run_again(&mut self) {
         self.runs_again = true;
     }
@@ -195,22 +199,32 @@ impl Replayer {
         let (plain, executed) = self.split_at_switch(entries);
         self.apply_plain(plain, version, report)?;
         for entries in executed.chunks(if self.runs_again { 1 } else { usize::MAX }) {
-            let own: Option<[Entry; 1]> = self.own_entry(&entries[0], version)?.map(|it| [it]);
-            let applied: &[Entry] = own.as_ref().map_or(entries, |it| it);
+            let (mut rehearsed, without_rows) = self.rehearse(&entries[0])?;
+            let applied: &[Entry] = without_rows.as_ref().map_or(entries, std::slice::from_ref);
             self.apply_batch(applied, version).map_err(|ReplayFailure { id, reason, differs, .. }| {
                 ReplayFailure { id, command: None, reason, differs }
             })?;
             self.machine.clear_outputs();
-            for (logged, Entry { id, payload, .. }) in entries.iter().zip(applied) {
-                if let (Some(entry), Payload::Command(bytes)) = (Executed::of(logged), payload)
+            for logged in entries {
+                if let (Some(entry), Payload::Command(bytes)) = (Executed::of(logged), &logged.payload)
                     && let Some(command) =
                         self.command_in(entry).or((entry.work == Work::Fire).then_some(&[]))
                 {
-                    report(Replayed { id: *id, command, output: None, executed: Some(bytes.clone()) });
+                    let (executed, rehearsed) = (Some(bytes.clone()), rehearsed.take());
+                    report(Replayed { id: logged.id, command, output: None, executed, rehearsed });
                 }
             }
         }
         Ok(())
+    }
+
+    /// Fails unless a node with this build could serve the whole state. No entry may follow.
+    pub fn check_build(&mut self) -> Result<(), String> {
+        guarded(|| self.executor().map_or(Ok(()), Executor::check_build))
+    }
+
+    fn executor(&mut self) -> Option<&mut dyn Executor> {
+        self.machine.backend().and_then(Backend::executor)
     }
 
     /// Returns the command or the correction that has run.
@@ -218,19 +232,29 @@ impl Replayer {
         (self.machine.machine_type().application_part)(entry.request).filter(|it| !it.is_empty())
     }
 
-    /// Returns the entry that this build would have logged, if it must run the command again.
-    fn own_entry<'a>(&mut self, entry: &'a Entry, version: u32) -> Result<Option<Entry>, ReplayFailure<'a>> {
-        let Some(logged) = Executed::of(entry).filter(|_| self.runs_again) else { return Ok(None) };
+    /// Runs an executed entry again, if that is wanted. The store then has its rows, so this also returns
+    /// what remains for the keys and sessions.
+    fn rehearse<'a>(
+        &mut self,
+        entry: &'a Entry,
+    ) -> Result<(Option<Rehearsed>, Option<Entry>), ReplayFailure<'a>> {
+        let Some(logged) = Executed::of(entry).filter(|_| self.runs_again) else { return Ok((None, None)) };
         let is_correction: bool = (self.machine.machine_type().is_correction)(logged.request);
         let command: Option<&[u8]> = self.command_in(logged).filter(|_| !is_correction);
-        let version: u32 = version.max(self.contained.membership.version());
-        let store = self.machine.backend().and_then(Backend::executor).expect("the store has switched");
-        match rerun(store, (entry, logged), command, version) {
-            Ok(own) => Ok(Some(Entry { payload: Payload::Command(own), ..entry.clone() })),
-            Err(error) => {
-                Err(ReplayFailure { id: entry.id, command, reason: error.to_string(), differs: false })
-            }
-        }
+        let work: Option<Rerun<'_>> =
+            command.map(Rerun::Command).or((logged.work == Work::Fire).then_some(Rerun::Fire));
+        let is_first: bool = !std::mem::replace(&mut self.has_begun_rehearsal, true);
+        let store: &mut dyn Executor = self.executor().expect("the store has switched");
+        let rehearsed: Option<Rehearsed> = if is_first { store.begin_rehearsal() } else { Ok(()) }
+            .and_then(|()| store.rehearse(Position::new(entry.id).with_time(entry.time), work, logged.rows))
+            .map_err(|error| ReplayFailure {
+                id: entry.id,
+                command,
+                reason: error.to_string(),
+                differs: false,
+            })?;
+        let payload = Payload::Command(Executed { rows: &[], ..logged }.encode());
+        Ok((rehearsed, Some(Entry { payload, ..entry.clone() })))
     }
 
     fn apply_plain<'a>(
@@ -258,6 +282,7 @@ impl Replayer {
                     command,
                     output: output.map(|it| it.encode(Encoding::MessagePack)),
                     executed: None,
+                    rehearsed: None,
                 });
             }
         }

@@ -18,6 +18,8 @@ pub(super) struct Database {
     /// The errors of a full disk. The node takes no new writes while either part has one.
     lack_of_space: Option<String>,
     log_lack_of_space: Option<String>,
+    warning: Option<String>,
+    is_impaired: bool,
 }
 
 impl Database {
@@ -38,13 +40,21 @@ impl Consensus {
 
     pub(super) fn database_reported(
         &mut self,
-        DatabaseProblems { warning, lack_of_space }: DatabaseProblems,
+        DatabaseProblems { warning, lack_of_space, is_impaired }: DatabaseProblems,
     ) {
-        self.reports.storage.set_database(self.raft.id(), warning);
+        (self.database.warning, self.database.is_impaired) = (warning, is_impaired);
+        self.report_fitness();
         if self.database.lack_of_space != lack_of_space {
             self.database.lack_of_space = lack_of_space;
             self.log_is_full(self.database.log_lack_of_space.clone());
         }
+    }
+
+    /// A node whose build does not fit its data fails its health, and yields the leadership. But it serves.
+    pub(super) fn report_fitness(&mut self) {
+        let unfit: Option<&String> = self.clients.runs.unfit.as_ref();
+        self.reports.storage.set_database(self.raft.id(), unfit.or(self.database.warning.as_ref()).cloned());
+        self.inputs.extend(self.unusable.set_unfit(unfit.is_some() || self.database.is_impaired));
     }
 
     pub(super) fn log_is_full(&mut self, error: Option<String>) {

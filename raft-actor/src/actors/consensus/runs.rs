@@ -1,11 +1,11 @@
 //! How the consensus actor passes [runs](super::clients) between the applier and the core, and what it tells
 //! operators about them.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use super::{Consensus, apply_failures::ALARM_DURATION};
 use crate::{
-    actors::messages::{Impairment, ImpairmentWatch, RunFailure, ToApplier},
+    actors::messages::{RunFailure, ToApplier},
     error::WriteError,
     state_machine::execution::RunResult,
     types::Time,
@@ -40,10 +40,8 @@ impl Consensus {
             Err(RunFailure::Damaged) => return self.clients.runs.refused(&self.raft),
             Err(RunFailure::Unfit(reason)) => {
                 tracing::error!(%node, "this build runs no command: {reason}");
-                self.clients.runs.unfit = Some(reason.clone());
-                let watch = ImpairmentWatch::default();
-                watch.set(Some(Arc::new(Impairment { reason, affects: Box::new(|_| false) })));
-                self.inputs.extend(self.unusable.watch_impairment(watch));
+                self.clients.runs.unfit = Some(reason);
+                self.report_fitness();
                 return self.clients.runs.refused(&self.raft);
             }
         };

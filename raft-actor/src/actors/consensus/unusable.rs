@@ -29,7 +29,9 @@ pub(crate) struct UnusableData {
     logged: LogId,
     /// Only the data groups of a sharded application have this.
     impairment: Option<ImpairmentWatch>,
-    /// What the core knows of it.
+    /// Whether the build of a store may not fit its data.
+    is_unfit: bool,
+    /// What the core knows of both.
     is_impaired: bool,
 }
 
@@ -176,9 +178,14 @@ impl UnusableData {
         self.follow_impairment()
     }
 
+    pub(crate) fn set_unfit(&mut self, is_unfit: bool) -> Option<Input> {
+        self.is_unfit = is_unfit;
+        self.follow_impairment()
+    }
+
     /// The sender of the watch can miss a short impairment that this actor has seen.
     pub(crate) fn follow_impairment(&mut self) -> Option<Input> {
-        let is_impaired = self.impairment().is_some();
+        let is_impaired = self.is_unfit || self.impairment().is_some();
         let has_changed = std::mem::replace(&mut self.is_impaired, is_impaired) != is_impaired;
         has_changed.then_some(Input::Impaired { is_impaired })
     }

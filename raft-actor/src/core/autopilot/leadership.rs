@@ -17,7 +17,7 @@ pub(super) enum Handicap {
     Disk,
     /// It is a witness, or its state machine can't apply the log.
     State,
-    /// Its build can't read a shard. It still serves the others.
+    /// Its build can't read a shard or a part of a store. It still serves the rest.
     Shard,
     /// It has much to apply before it can serve.
     Backlog,

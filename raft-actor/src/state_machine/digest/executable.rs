@@ -9,9 +9,8 @@ use std::{
 
 use super::hasher::hash_of_bytes;
 
-/// The start of an executable contains the linker's build id, and both ends contain the sizes of its
-/// sections.
-const END_BYTES: u64 = 16 << 10;
+/// How much is read at a time, and at each end of a debug build.
+const PART_BYTES: u64 = 64 << 10;
 
 /// Returns a number that is the same for copies of an executable, and differs between builds. If the file is
 /// unreadable, the number is random, so that this node is compared with no other one.
@@ -25,10 +24,15 @@ pub(crate) fn executable_id() -> u64 {
 fn read_id() -> io::Result<u64> {
     let mut file: File = File::open("/proc/self/exe").or_else(|_| File::open(env::current_exe()?))?;
     let length: u64 = file.metadata()?.len();
-    let mut ends: Vec<u8> = Vec::new();
-    for start in [0, length.saturating_sub(END_BYTES)] {
+    // Without optimizations, hashing takes seconds. The ends have the linker's build id, if there is one, and
+    // the sizes of all sections.
+    let stride: u64 = if cfg!(debug_assertions) { length.saturating_sub(PART_BYTES) } else { 0 };
+    let (mut hash, mut part): (u64, Vec<u8>) = (length, Vec::new());
+    for start in (0..length).step_by(stride.max(PART_BYTES) as usize) {
+        part.clear();
         file.seek(SeekFrom::Start(start))?;
-        (&mut file).take(END_BYTES).read_to_end(&mut ends)?;
+        (&mut file).take(PART_BYTES).read_to_end(&mut part)?;
+        hash = hash_of_bytes(hash, &part);
     }
-    Ok(hash_of_bytes(length, &ends))
+    Ok(hash)
 }

@@ -394,25 +394,26 @@ pub fn samples() -> Vec<Message> {
             id: 1,
             commands: vec![Bytes::from_static(b"first"), Bytes::new()],
         }),
-        Message::ForwardWritesReply(ForwardWritesReply {
-            id: 1,
-            results: vec![
-                Ok((id(4, 12), Bytes::from_static(b"output"))),
-                Err(WriteError::NotLeader { leader: None }),
-                Err(WriteError::NotLeader { leader: Some(NodeId(2)) }),
-                Err(WriteError::Overloaded),
-                Err(WriteError::TooLarge { bytes: 3, bytes_max: 2 }),
-                Err(WriteError::Unknown),
-                Err(WriteError::Stopped),
-                Err(WriteError::NotYet { version: 3, in_force: 2 }),
-                Err(WriteError::Rejected { reason: "a duplicate".to_owned() }),
-                Err(WriteError::Unreachable { reason: "a full outbox".to_owned() }),
-            ],
-        }),
+        Message::ForwardWritesReply(ForwardWritesReply { id: 1, results: result_samples(id(4, 12)) }),
     ];
     samples.extend(snapshot_samples(members));
     samples.extend(samples_of_members_and_shards());
     samples
+}
+
+fn result_samples(id: LogId) -> Vec<Result<(LogId, Bytes), WriteError>> {
+    vec![
+        Ok((id, Bytes::from_static(b"output"))),
+        Err(WriteError::NotLeader { leader: None }),
+        Err(WriteError::NotLeader { leader: Some(NodeId(2)) }),
+        Err(WriteError::Overloaded),
+        Err(WriteError::TooLarge { bytes: 3, bytes_max: 2 }),
+        Err(WriteError::Unknown),
+        Err(WriteError::Stopped),
+        Err(WriteError::NotYet { version: 3, in_force: 2 }),
+        Err(WriteError::Rejected { reason: "a duplicate".to_owned() }),
+        Err(WriteError::Unreachable { reason: "a full outbox".to_owned() }),
+    ]
 }
 
 fn snapshot_samples(members: Membership) -> [Message; 2] {

@@ -5,6 +5,7 @@ use std::{
     fs::OpenOptions,
     io,
     os::unix::{fs::OpenOptionsExt, process::CommandExt},
+    path::PathBuf,
     process::{self, Command, ExitStatus, Stdio},
     thread,
     time::{Duration, Instant},
@@ -12,7 +13,7 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use super::Plan;
+use super::{Plan, output::Output};
 
 /// The delay before the first restart. It doubles, up to [`WAIT_MAX`], each time the node exits soon after
 /// its start.
@@ -21,6 +22,10 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// If a node has run for longer than this, the next delay is [`WAIT_MIN`] again.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
+
+/// The exit codes of a node that refuses its settings or its data, and of a failed build or a panic in
+/// `main`. The next start would end alike.
+const FINAL_CODES: [i32; 2] = [1, 101];
 
 /// A node and its process, which may have exited.
 pub(super) struct Child {
@@ -31,6 +36,10 @@ pub(super) struct Child {
     wait: Duration,
     /// When to restart the node, or `None` while it runs.
     due: Option<Instant>,
+    /// Whether a restart can't help.
+    pub(super) has_given_up: bool,
+    /// `None` if the node prints to the terminal.
+    pub(super) output: Option<Output>,
 }
 
 /// How a process has exited.
@@ -41,9 +50,9 @@ pub(super) struct End {
 
 impl Child {
     pub(super) fn start(plan: &Plan, node: u16) -> io::Result<Child> {
-        let process = spawn(plan, node)?;
-        let address = plan.address(node);
-        Ok(Child { node, address, process, started: Instant::now(), wait: WAIT_MIN, due: None })
+        let (process, output) = spawn(plan, node)?;
+        let (address, started) = (plan.address(node), Instant::now());
+        Ok(Child { node, address, process, started, wait: WAIT_MIN, due: None, has_given_up: false, output })
     }
 
     /// Returns the process id.
@@ -67,17 +76,18 @@ impl Child {
         }
         self.due = Some(Instant::now() + self.wait);
         self.wait = (self.wait * 2).min(WAIT_MAX);
+        self.has_given_up = status.code().is_some_and(|code| FINAL_CODES.contains(&code));
         Some(describe(status).words)
     }
 
     /// Returns whether the node has exited and its delay is over.
     pub(super) fn is_due(&self) -> bool {
-        self.due.is_some_and(|due| due <= Instant::now())
+        !self.has_given_up && self.due.is_some_and(|due| due <= Instant::now())
     }
 
     pub(super) fn restart(&mut self, plan: &Plan) -> io::Result<()> {
         self.due = Some(Instant::now() + self.wait);
-        self.process = spawn(plan, self.node)?;
+        (self.process, self.output) = spawn(plan, self.node)?;
         self.started = Instant::now();
         self.due = None;
         Ok(())
@@ -111,7 +121,7 @@ impl Child {
     }
 }
 
-fn spawn(plan: &Plan, node: u16) -> io::Result<process::Child> {
+fn spawn(plan: &Plan, node: u16) -> io::Result<(process::Child, Option<Output>)> {
     let directory = plan.directory(node);
     // An argument that is not text can't contain the placeholder.
     let fill = |word: &OsString| match word.to_str() {
@@ -140,17 +150,19 @@ fn spawn(plan: &Plan, node: u16) -> io::Result<process::Child> {
     if plan.trace {
         command.env("RAFT_TRACE", directory.join("trace"));
     }
+    let (path, mut output): (PathBuf, Option<Output>) = (directory.join("log.txt"), None);
     if !plan.logs {
-        let log = OpenOptions::new().create(true).append(true).mode(0o600).open(directory.join("log.txt"))?;
+        let log = OpenOptions::new().create(true).append(true).mode(0o600).open(&path)?;
         command.stdout(log.try_clone()?).stderr(log);
+        output = Some(Output::open(&path)?);
     }
-    command.spawn()
+    Ok((command.spawn()?, output))
 }
 
 fn describe(status: ExitStatus) -> End {
     let words = match status.code() {
         Some(0) => "stopped cleanly".to_owned(),
-        Some(1) => "could not start; see its log".to_owned(),
+        Some(1) => "could not start".to_owned(),
         Some(75) => "found its port in use, or did not stop in time; see its log".to_owned(),
         Some(70) => "stopped after an error; see its log".to_owned(),
         _ => status.to_string(),

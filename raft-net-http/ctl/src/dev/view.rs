@@ -2,6 +2,7 @@
 //! one line per change.
 
 use std::{
+    collections::HashMap,
     io::{IsTerminal, Write},
     time::{Duration, Instant},
 };
@@ -47,6 +48,8 @@ pub(super) struct View {
     has_dashboard: bool,
     /// The number of lines that are currently on the terminal, and can be replaced.
     drawn: usize,
+    /// The node that has first printed each line of a build.
+    speakers: HashMap<String, u16>,
 }
 
 impl View {
@@ -54,13 +57,28 @@ impl View {
         let operator = Operator::new(children.iter().map(|child| &child.address), TIMEOUT);
         let on_terminal = std::io::stdout().is_terminal();
         let startup = Startup::default();
-        View { startup, on_terminal, operator, printed: String::new(), has_dashboard: false, drawn: 0 }
+        View {
+            startup,
+            on_terminal,
+            operator,
+            printed: String::new(),
+            has_dashboard: false,
+            drawn: 0,
+            speakers: HashMap::new(),
+        }
     }
 
     /// Prints a line that stays above the table.
     pub(super) fn say(&mut self, line: &str) {
         let erase = self.erase();
         write(&format!("{erase}{}\n", printable_lines(line)));
+    }
+
+    /// Does the same, unless another node has printed this line. Each node's cargo repeats the warnings.
+    pub(super) fn say_for(&mut self, node: u16, line: &str) {
+        if *self.speakers.entry(line.to_owned()).or_insert(node) == node {
+            self.say(line);
+        }
     }
 
     /// Shows the current state of the cluster.

@@ -1,6 +1,6 @@
 //! Converts between lines and the rows of a running store, with the code of `export` and `import`.
 
-use std::thread;
+use std::{panic::catch_unwind, thread};
 
 use raft_actor::{
     LogIndex,
@@ -43,8 +43,17 @@ fn written(write: impl FnOnce(&mut Lines<'_>) -> Result<()>) -> Result<String> {
     Ok(String::from_utf8(text)?.trim_end().to_owned())
 }
 
+/// Returns a stored value as this build would write it, if it can decode that.
+pub(crate) fn recoded(table: &TableTypes, stored: &[u8]) -> Option<Vec<u8>> {
+    catch_unwind(|| (table.recode)(stored, Origin::Row).ok()).ok()?
+}
+
+/// An undecodable row appears as it is stored.
 pub(crate) fn row_line(table: &TableTypes, key: &[u8], value: &[u8]) -> Result<String> {
-    written(|lines| write_row(table, key, value, lines))
+    written(|lines| match recoded(table, value) {
+        Some(_) => write_row(table, key, value, lines),
+        None => lines.write(&[("table", &pack(&table.name)), ("key", key), ("value", value)]),
+    })
 }
 
 pub(crate) fn correction_line(index: LogIndex, correction: &Correction) -> Result<String> {
@@ -53,6 +62,10 @@ pub(crate) fn correction_line(index: LogIndex, correction: &Correction) -> Resul
 }
 
 impl Draft {
+    pub(crate) fn reindex(index: String) -> Draft {
+        Draft { table: index, key: pack(&()), old: None, new: None }
+    }
+
     /// Reads the line of a row, which can also have the value that it replaces.
     pub(crate) fn put(text: &str) -> Result<Draft> {
         Line::parse(text, |line| {
@@ -91,18 +104,21 @@ impl Draft {
 
 /// Returns a stored value with other fields. Each text counts as JSON if the type accepts that.
 pub(crate) fn with_fields(table: &TableTypes, stored: &[u8], fields: &[(String, String)]) -> Result<Vec<u8>> {
-    fields.iter().try_fold((table.recode)(stored, Origin::Row)?, |value, (path, text)| {
-        let names: Vec<&str> = if path.is_empty() { Vec::new() } else { path.split('.').collect() };
-        let with = |new: &[u8]| -> Result<Vec<u8>> {
-            let edited = replaced(&value, &names, new).ok_or("the row has no object at that place")?;
-            Ok((table.recode)(&edited, Origin::Text)?)
-        };
-        let edited: Result<Vec<u8>> = match Packed::parse(text) {
-            Ok(Packed(json)) => with(&json).or_else(|error| with(&pack(text)).or(Err(error))),
-            Err(_) => with(&pack(text)),
-        };
-        edited.map_err(in_field(&format!("{:.80}", if path.is_empty() { "value" } else { path })))
-    })
+    fields.iter().try_fold(
+        recoded(table, stored).unwrap_or_else(|| stored.to_vec()),
+        |value, (path, text)| {
+            let names: Vec<&str> = if path.is_empty() { Vec::new() } else { path.split('.').collect() };
+            let with = |new: &[u8]| -> Result<Vec<u8>> {
+                let edited = replaced(&value, &names, new).ok_or("the row has no object at that place")?;
+                Ok((table.recode)(&edited, Origin::Text)?)
+            };
+            let edited: Result<Vec<u8>> = match Packed::parse(text) {
+                Ok(Packed(json)) => with(&json).or_else(|error| with(&pack(text)).or(Err(error))),
+                Err(_) => with(&pack(text)),
+            };
+            edited.map_err(in_field(&format!("{:.80}", if path.is_empty() { "value" } else { path })))
+        },
+    )
 }
 
 /// Replaces the value at `path`. It adds the last field if that is missing, because serde can omit one.

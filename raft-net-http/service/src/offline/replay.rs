@@ -2,7 +2,9 @@
 
 mod archive;
 mod comparison;
+mod earlier;
 mod executed;
+mod listing;
 mod time;
 
 use std::{
@@ -15,14 +17,9 @@ use raft_actor::{
     ClusterId, GroupId, LogId, LogIndex, Membership, NodeId, StateMachineError,
     entry::{Entry, LogState, Payload, SnapshotMeta},
     internal::{
-        Correction,
         backups::{Files, quoted, shown_time},
         build_id,
-        execution::Executed,
-        offline::{
-            ReplayFailure, Replayed, Replayer, SKIPPED_LATER, Token, Tokens, contains_skipped, kept_snapshot,
-            without_mark,
-        },
+        offline::{ReplayFailure, Replayed, Replayer, SKIPPED_LATER, contains_skipped, kept_snapshot},
     },
     shards::MAP_GROUP,
 };
@@ -31,14 +28,13 @@ use raft_storage_file::internal::{StoppedGroup, open_stopped, store_database};
 use tokio::runtime;
 
 pub(super) use self::archive::Refused;
-use self::{comparison::Comparison, time::parse_time};
+use self::{comparison::Comparison, listing::command_value, time::parse_time};
 use super::{
     Result,
     backups::{self, Content, Head, Source, saved},
-    correction,
     files::{Input, Output, Progress},
     is_output_redirected,
-    lines::{Lines, pack, shown},
+    lines::{Lines, shown},
     program::{Data, Form, Program, check_version},
 };
 use crate::form;
@@ -72,10 +68,10 @@ pub(super) struct Options {
     /// Apply the log with the version of this build in force
     #[arg(long, conflicts_with = "out")]
     new_version: bool,
-    /// Print only the commands whose results differ from those in this output of an earlier replay, and fail
-    /// if there are any. A store must also apply the log with the version of this build
-    #[arg(long, value_name = "FILE", conflicts_with = "out")]
-    against: Option<PathBuf>,
+    /// Print only the commands whose results differ in this build, and fail if there are any. The log of a
+    /// store has the results. Otherwise, name the output of a replay by the earlier build
+    #[arg(long, value_name = "FILE", conflicts_with = "out", num_args = 0..=1)]
+    against: Option<Option<PathBuf>>,
 }
 
 pub(super) fn run(mut program: Program, options: &Options, out: &mut dyn Write) -> Result<String> {
@@ -101,19 +97,54 @@ pub(super) fn run(mut program: Program, options: &Options, out: &mut dyn Write) 
         return Err("with a data directory, --until and --out need each other".into());
     }
     let (form, version, data) = (program.form(), program.version, Some(program.data));
+    if form != Form::Store && options.against == Some(None) {
+        return Err(
+            "only the log of a store has results; pass --against the output of an earlier replay".into()
+        );
+    }
     let comparison =
-        options.against.as_deref().map(|it| Comparison::read(it, program.output_hash)).transpose()?;
-    let lines = Lines { sorts: true, ..Lines::new(out, false) };
-    let mut replay = Replay { options, form, version, output: None, lines, comparison, commands: 0, data };
+        options.against.as_ref().map(|it| Comparison::new(it.as_deref(), program.output_hash)).transpose()?;
+    let lines = Some(Lines { sorts: true, ..Lines::new(out, false) });
+    let mut replay = Replay {
+        options,
+        form,
+        version,
+        output: None,
+        lines,
+        comparison,
+        commands: 0,
+        data,
+        has_plain: false,
+        lacks_check: false,
+    };
     let summary: String = replay.source(files, has_range)?;
-    let Some(comparison) = replay.comparison else { return Ok(summary) };
-    let verdict: String = comparison.verdict()?;
-    // The log never reaches the code behind the new version, which may use an unlisted table.
-    if form == Form::Store && version > 1 && !options.new_version {
-        let (options, mut sink) = (&Options { new_version: true, ..options.clone() }, io::sink());
-        let (lines, data) = (Lines::new(&mut sink, false), replay.data);
-        Replay { options, form, version, output: None, lines, comparison: None, commands: 0, data }
-            .source(backup_files(&options.source)?, has_range)
+    let Replay { comparison, mut data, has_plain, lacks_check, .. } = replay;
+    let mut again = |options: &Options| -> Result<()> {
+        let mut replay = Replay {
+            options,
+            form,
+            version,
+            output: None,
+            lines: None,
+            comparison: None,
+            commands: 0,
+            data: data.take(),
+            has_plain: false,
+            lacks_check: false,
+        };
+        replay.source(backup_files(&options.source)?, has_range)?;
+        data = replay.data;
+        Ok(())
+    };
+    // A rehearsal has its own indexes, so only the logged ones can show an edited function.
+    if lacks_check {
+        again(&Options { against: None, new_version: false, ..options.clone() })?;
+    }
+    let Some(verdict) = comparison.map(Comparison::verdict).transpose()? else { return Ok(summary) };
+    // Entries from before the switch never reach the code behind the new version, which may use an unlisted
+    // table.
+    if form == Form::Store && version > 1 && has_plain && !options.new_version {
+        again(&Options { new_version: true, ..options.clone() })
             .map_err(|error| format!("the results are the same, but in version {version}, {error}"))?;
     }
     Ok(format!("{summary}\n{verdict}"))
@@ -145,10 +176,14 @@ impl Options {
             ("until-time", self.until_time.map(shown_time)),
             ("out", path(&self.out)),
             ("accept-build", self.accept_build.clone()),
-            ("against", path(&self.against)),
+            ("against", self.against.as_ref().and_then(path)),
         ];
         let values = values.into_iter().filter_map(|(name, it)| Some(format!(" --{name} {}", quoted(&it?))));
-        let switches = [(self.other_build, " --other-build"), (self.new_version, " --new-version")];
+        let switches = [
+            (self.other_build, " --other-build"),
+            (self.new_version, " --new-version"),
+            (self.against == Some(None), " --against"),
+        ];
         let rest: String =
             values.chain(switches.iter().filter(|it| it.0).map(|it| it.1.to_owned())).collect();
         format!("`replay {}{rest}`", quoted(&self.source.display().to_string()))
@@ -160,12 +195,17 @@ struct Replay<'a> {
     form: Form,
     version: u32,
     output: Option<Output>,
-    lines: Lines<'a>,
+    /// `None` in a further pass, which only checks this build.
+    lines: Option<Lines<'a>>,
     comparison: Option<Comparison>,
     /// The applied commands of all groups so far.
     commands: u64,
     /// A state in memory serves only one replayer.
     data: Option<Data>,
+    /// Whether the log has a command without its rows.
+    has_plain: bool,
+    /// Whether a rehearsal has ended without a state that this build could be checked against.
+    lacks_check: bool,
 }
 
 impl Replay<'_> {
@@ -250,10 +290,14 @@ impl Replay<'_> {
             return Ok(saved(path, head));
         }
         let summary: String = format!("applied {commands} commands after entry {}", start.index);
-        if let Some(warning) = self.finish(stored.group, &mut replayer)? {
+        let only_lists: bool = self.only_lists(&replayer);
+        let checked: Result<()> = match self.finish(stored.group, &mut replayer)? {
+            Ok(()) => self.check_start(replayer, &stored, newest.as_ref(), start).await,
+            failed => failed,
+        };
+        if let Some(warning) = warning_of(checked, only_lists)? {
             return Ok(format!("warning: {warning}\n{summary}"));
         }
-        self.check_start(replayer, &stored, newest.as_ref(), start).await?;
         let hint = match start.index > log.purged().index && self.form != Form::Shards {
             true if log.purged().index.0 == 0 && self.options.from.is_some() => {
                 "; to begin earlier, omit --from".to_owned()
@@ -354,7 +398,9 @@ impl Replay<'_> {
         } else {
             return Ok(());
         }
-        Ok(replayer.snapshot()?.map_or(Ok(()), |view| view(&mut io::sink()))?)
+        self.lacks_check = false;
+        replayer.snapshot()?.map_or(Ok(()), |view| view(&mut io::sink()))?;
+        Ok(replayer.check_build()?)
     }
 
     /// Returns the version that must be in force at least.
@@ -418,82 +464,23 @@ impl Replay<'_> {
         Ok(commands)
     }
 
-    /// Checks that this build can read the final state, and prints its digest. Any build can list logged
-    /// rows, so one that it can't decode causes only the returned warning, except in a rehearsal.
-    fn finish(&mut self, group: Option<GroupId>, replayer: &mut Replayer) -> Result<Option<String>> {
-        let only_lists: bool = replayer.contained().membership.logs_rows() && !self.options.is_rehearsal();
-        let digest: Result<Option<u64>, String> = replayer.digest();
-        if only_lists && let Err(cause) = &digest {
-            return Ok(Some(format!("the log is replayed, but this build can't serve the state: {cause}")));
+    /// Any build can list logged rows, even if it could not serve them.
+    fn only_lists(&self, replayer: &Replayer) -> bool {
+        replayer.contained().membership.logs_rows() && !self.options.is_rehearsal() && self.lines.is_some()
+    }
+
+    /// Prints the digest of the final state. The inner error says why this build can't serve that state.
+    fn finish(&mut self, group: Option<GroupId>, replayer: &mut Replayer) -> Result<Result<()>> {
+        self.lacks_check = replayer.contained().membership.logs_rows() && self.options.is_rehearsal();
+        if self.lacks_check {
+            return Ok(Ok(()));
         }
         replayer.snapshot()?.map_or(Ok(()), |view| view(&mut io::sink()))?;
-        digest?.map_or(Ok(()), |hash| self.print_digest(group, hash)).map(|()| None)
-    }
-
-    /// A deadline or a hidden change shows in no output.
-    fn print_digest(&mut self, group: Option<GroupId>, hash: u64) -> Result<()> {
-        let digest: Vec<u8> = pack(&format!("{hash:016x}"));
-        match &mut self.comparison {
-            Some(comparison) => comparison.compare_digest(group, &digest),
-            None => self.lines.write(
-                &[("group", &pack(&group)[..]), ("digest", &digest), ("digest_version", &pack(&2))]
-                    [usize::from(group.is_none())..],
-            )?,
+        match replayer.digest() {
+            Ok(hash) => hash.map_or(Ok(()), |hash| self.print_digest(group, hash))?,
+            Err(cause) => return Ok(Err(cause.into())),
         }
-        Ok(())
-    }
-
-    /// Only a line from the log archive has a `time`.
-    fn print(
-        &mut self,
-        group: Option<GroupId>,
-        time: Option<&[u8]>,
-        Replayed { id, command, output, executed }: Replayed<'_>,
-    ) -> Result<()> {
-        let entry: Option<Executed<'_>> = executed.as_deref().and_then(Executed::decode);
-        let (name, output) = match output {
-            _ if let Some(entry) = entry => executed::result(command, entry),
-            None => ("skipped", pack(&true)),
-            Some(Err(error)) => ("error", pack(&format!("cannot encode the output: {error}"))),
-            Some(Ok(output)) if let Some(it) = correction::replayed(command, &output) => {
-                correction::result(it)
-            }
-            Some(Ok(output)) => {
-                let output = without_mark(&output).unwrap_or_default();
-                // The group and the sessions each wrap the output.
-                let of_sessions = if group.is_some() { variant("Output", output) } else { Some(output) };
-                let own = of_sessions.and_then(|it| variant("Output", it));
-                own.map_or(("refused", output.to_vec()), |it| ("output", it.to_vec()))
-            }
-        };
-        let field: &str = Correction::of_command(command).map_or("command", |_| correction::FIELD);
-        let command: Option<Vec<u8>> = (name != executed::FIRE).then(|| command_value(command));
-        let before: Option<Vec<u8>> = match &mut self.comparison {
-            None => None,
-            Some(_) if command.is_none() => return Ok(()),
-            Some(comparison) => match comparison.compare(group, id.index, name, &output) {
-                None => return Ok(()),
-                before => before,
-            },
-        };
-        let (place, index) = (pack(&group), pack(&id.index));
-        let rows: Option<Vec<u8>> = match (entry, &self.data) {
-            #[cfg(feature = "redb")]
-            (Some(entry), Some(Data::Store(dump))) => Some(executed::rows(*dump, entry)?),
-            _ => None,
-        };
-        let (group, time) = (group.map(|_| ("group", &place[..])), time.map(|time| ("time", time)));
-        let output: Option<Vec<u8>> = Some(output);
-        let result = [(field, &command), (name, &output), ("before", &before), ("rows", &rows)]
-            .map(|(name, value)| Some((name, value.as_deref()?)));
-        let fields =
-            Vec::from_iter([group, Some(("index", &index)), time].into_iter().chain(result).flatten());
-        match self.lines.write(&fields) {
-            Err(error) if !error.is::<io::Error>() => {
-                self.lines.write(&[("index", &index), ("error", &pack(&error.to_string()))])
-            }
-            written => written,
-        }
+        Ok(replayer.check_build().map_err(Into::into))
     }
 
     fn head(&self, cluster: ClusterId, contained: &SnapshotMeta) -> Result<Head> {
@@ -569,19 +556,14 @@ fn count_commands(applied: &[Replayed<'_>]) -> u64 {
     applied.iter().filter(|it| it.executed.is_none() || !it.command.is_empty()).count() as u64
 }
 
-/// Returns the value of an enum's variant.
-fn variant<'a>(name: &str, value: &'a [u8]) -> Option<&'a [u8]> {
-    let mut tokens = Tokens(value);
-    (tokens.next().ok()? == Token::Map(1) && tokens.next().ok()? == Token::Str(name)).then_some(tokens.0)
-}
-
-/// A command in another encoding than MessagePack appears as bytes.
-fn command_value(command: &[u8]) -> Vec<u8> {
-    if let Some(correction) = Correction::of_command(command) {
-        return correction::packed(&correction);
+/// Turns the failed check of a build into a warning, if the replay only lists the log.
+fn warning_of(checked: Result<()>, only_lists: bool) -> Result<Option<String>> {
+    match checked {
+        Err(cause) if only_lists => {
+            Ok(Some(format!("the log is replayed, but this build can't serve the state: {cause}")))
+        }
+        checked => checked.map(|()| None),
     }
-    without_mark(command)
-        .map_or_else(|| pack(&actix_web::web::Bytes::copy_from_slice(command)), <[u8]>::to_vec)
 }
 
 fn explain(ReplayFailure { id, command, reason, .. }: ReplayFailure<'_>) -> String {

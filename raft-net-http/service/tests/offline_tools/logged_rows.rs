@@ -132,17 +132,120 @@ async fn a_rehearsal_runs_the_commands_again() {
     let against = [&*data, "--against", &file];
     let (lines, summary) = replay(store::builder::<Adder<1>>(), &against);
     let summary = summary.unwrap();
-    assert!(lines.is_empty() && summary.ends_with("all 2 commands have the same results"), "{summary}");
-    let (lines, result) = replay(store::builder::<Adder<2>>(), &against);
-    assert_refused(result, &["1 of 2 commands"]);
-    let (index, rows) = (&values(&old)[2]["index"], json!([{"table": "total", "key": [], "value": 110}]));
-    assert_eq!(
-        lines,
-        [json!({"index": index, "command": 5, "output": 110, "before": {"output": 105}, "rows": rows})]
-    );
+    assert!(lines.is_empty() && summary.ends_with("all 3 commands have the same results"), "{summary}");
+    // The last command runs on the logged total, so it does not differ.
+    let rows = |total: u64| json!([{"table": "total", "key": [], "value": total}]);
+    let (index, before) = (&values(&old)[2]["index"], json!({"output": 105, "rows": rows(105)}));
+    for arguments in [&against[..], &[&data, "--against"]] {
+        let (lines, result) = replay(store::builder::<Adder<2>>(), arguments);
+        assert_refused(result, &["1 of 3 commands"]);
+        assert_eq!(
+            lines,
+            [json!({"index": index, "command": 5, "output": 110, "rows": rows(110), "before": before})]
+        );
+    }
     assert_eq!(replay(store::builder::<Adder<2>>(), &[&data, "--new-version"]).0[2]["output"], 110);
-    for arguments in [&against[..], &[&data, "--new-version"]] {
-        assert_refused(replay(store::builder::<Adder<0>>(), arguments).1, &[", 1, fails", "the factor is 0"]);
+    let result = replay(store::builder::<Adder<0>>(), &[&data, "--new-version"]).1;
+    assert_refused(result, &[", 1, fails", "the factor is 0"]);
+    let (lines, result) = replay(store::builder::<Adder<0>>(), &against);
+    assert_refused(result, &["3 of 3 commands"]);
+    assert!(
+        lines[0]["failed"] == true && lines[0]["cause"].to_string().contains("the factor is 0"),
+        "{lines:?}"
+    );
+
+    let (lines, result) = replay(store::builder::<Silent>(), &[&data, "--against"]);
+    assert_refused(result, &["1 of 3 commands and 1 calls of `fire`"]);
+    let totals = |line: &Value| [&line["rows"], &line["before"]["rows"]].map(|it| it[0]["value"].clone());
+    assert_eq!(Vec::from_iter(lines.iter().map(totals)), [[7, 100], [8, 105]]);
+}
+
+/// Has the outputs of `Adder<1>`, but stores other totals in `fire` and for the command 5.
+struct Silent;
+
+impl Store for Silent {
+    type Command = u64;
+    type Output = u64;
+    const TABLES: &[&dyn AnyTable] = &[&TOTAL];
+
+    fn apply(tables: &mut Transaction, at: Position, number: u64) -> StoreResult<u64> {
+        let total = Adder::<1>::apply(tables, at, number)?;
+        tables.insert(TOTAL, &(), if number == 5 { &8 } else { &total }).map(|()| total)
+    }
+
+    fn is_refusal(_: &u64) -> bool {
+        false
+    }
+
+    fn next_deadline(tables: &View) -> StoreResult<Option<ClusterTime>> {
+        Adder::<1>::next_deadline(tables)
+    }
+
+    fn fire(tables: &mut Transaction, _: Position) -> StoreResult<()> {
+        tables.insert(TOTAL, &(), &7)
+    }
+}
+
+const NAMES: Table<u8, String> = Table::new("names");
+
+/// Build 1 edits the index, build 2 adds a unique one, and build 3 has dropped the first one long ago.
+struct Names<const BUILD: u8>;
+
+impl<const BUILD: u8> Store for Names<BUILD> {
+    type Command = (u8, String);
+    type Output = ();
+    const VERSION: u32 = if BUILD >= 2 { 2 } else { 1 };
+    const TABLES: &[&dyn AnyTable] = match BUILD {
+        0 => &[&NAMES, &NAMES.index("by_name", |_, name| name.clone())],
+        1 => &[&NAMES, &NAMES.index("by_name", |_, name| name.to_lowercase())],
+        2 => &[
+            &NAMES,
+            &NAMES.index("by_name", |_, name| name.clone()),
+            &NAMES.index("length", |_, name| name.len() as u8).unique().since(2),
+        ],
+        _ => &[&NAMES],
+    };
+
+    fn apply(tables: &mut Transaction, _: Position, (id, name): (u8, String)) -> StoreResult<()> {
+        tables.insert(NAMES, &id, &name)
+    }
+
+    fn is_refusal((): &()) -> bool {
+        false
+    }
+}
+
+#[tokio::test]
+async fn a_rehearsal_and_the_check_of_a_backup_find_an_edited_index_and_new_duplicates() {
+    let folder = Folder::new();
+    let raft = folder.start(store::builder::<Names<0>>(), "data", &[]).await;
+    for (id, name) in [(1, "Ada"), (2, "Bob")] {
+        raft.write((id, name.to_owned())).await.unwrap();
+    }
+    let (data, backup) = (folder.path("data"), folder.path("backup"));
+    let saved = raft.node().backup(Consistency::Linearizable).await.unwrap();
+    saved.write_to(ClusterId(1), &mut File::create(&backup).unwrap()).unwrap();
+    raft.node().shutdown().await;
+    for has_database in [true, false] {
+        if !has_database {
+            fs::remove_file(format!("{data}/store/state.redb")).unwrap();
+        }
+        for arguments in [&[&*data, "--against"][..], &[&backup]] {
+            replay(store::builder::<Names<0>>(), arguments).1.unwrap();
+            assert_refused(
+                replay(store::builder::<Names<1>>(), arguments).1,
+                &["`by_name` gives other keys"],
+            );
+            assert_refused(
+                replay(store::builder::<Names<2>>(), arguments).1,
+                &["`length` would have duplicates: 1"],
+            );
+        }
+        let (lines, summary) = replay(store::builder::<Names<3>>(), &[&data]);
+        assert!(
+            lines[1]["rows"][0]["value"] == "Bob" && summary.unwrap().starts_with("warning: "),
+            "{lines:?}"
+        );
     }
 }
 

@@ -316,14 +316,20 @@ async fn a_rehearsal_shows_only_real_differences() {
     }
     fs::write(&file, "").unwrap();
     assert_refused(old().run(&against), &["no command in common"]);
+    fs::write(&file, earlier.repeat(2)).unwrap();
+    assert_refused(old().run(&against), &["line 4: the indexes do not ascend"]);
+    assert_refused(old().run(&against[..3]), &["only the log of a store has results"]);
 }
 
 const NOTES: store::Table<u64, ()> = store::Table::new("notes");
 
 /// Version 2 writes a table.
-struct Notes<const VERSION: u32, const IS_LISTED: bool>;
+struct Notes<const VERSION: u32, const IS_LISTED: bool, const LOGS_ROWS: bool = true>;
 
-impl<const VERSION: u32, const IS_LISTED: bool> store::Store for Notes<VERSION, IS_LISTED> {
+impl<const VERSION: u32, const IS_LISTED: bool, const LOGS_ROWS: bool> store::Store
+    for Notes<VERSION, IS_LISTED, LOGS_ROWS>
+{
+    const LOGS_ROWS: bool = LOGS_ROWS;
     type Command = u64;
     type Output = u32;
     const TABLES: &[&dyn store::AnyTable] = if IS_LISTED { &[&NOTES] } else { &[] };
@@ -346,8 +352,8 @@ impl<const VERSION: u32, const IS_LISTED: bool> store::Store for Notes<VERSION, 
 }
 
 #[tokio::test]
-async fn a_rehearsal_fails_at_a_table_that_the_new_version_has_not_listed() {
-    let (folder, old) = (Folder::new(), store::builder::<Notes<1, false>>);
+async fn a_rehearsal_of_plain_entries_fails_at_a_table_that_the_new_version_has_not_listed() {
+    let (folder, old) = (Folder::new(), store::builder::<Notes<1, false, false>>);
     let (data, file) = (folder.path("data"), folder.path("old.jsonl"));
     let raft = folder.start(old(), "data", &[]).await;
     raft.write(7).await.unwrap();

@@ -118,7 +118,7 @@ impl Importer {
 }
 
 /// Fills indexes and empties dropped tables for one transaction. Returns whether steps remain.
-fn take_steps(dump: Dump, database: &Database, step_rows: usize) -> Result<bool> {
+fn take_steps(dump: Dump, database: &Arc<Database>, step_rows: usize) -> Result<bool> {
     let mut has_more: bool = false;
     let steps = |tables: &mut Transaction<'_>| {
         (0..BATCH_ROWS.div_ceil(step_rows))

@@ -203,3 +203,17 @@ fn an_undo_restores_the_capacities() {
         }
     });
 }
+
+#[test]
+fn a_write_that_misses_the_old_entry_of_its_row_changes_nothing() {
+    // The entries come from another function, and no check has seen them.
+    let (mut store, _) = filled::<1>();
+    store.fire(at(1, 0));
+    super::write(&mut store, |tables| {
+        let key: Vec<u8> = crate::store::key::row_key("people", &2_u16);
+        tables.set(&key, Some(raft_actor::Encoding::encode_row_value(&person(4)).unwrap())).unwrap();
+    });
+    let error = store.apply_at(ClusterTime(0), (2, None)).unwrap_err();
+    assert!(error.is_temporary() && error.to_string().contains("`by_team`"), "{error}");
+    assert_eq!(store.view().get(PEOPLE, &2).unwrap(), Some(person(4)));
+}

@@ -1,21 +1,28 @@
 //! The store after the switch: the leader runs requests, and every node writes their rows.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use raft_actor::{
-    LogIndex, StateMachineError,
-    internal::execution::{Executor, RowSource, RunSetup, RunWork, Unfit},
+    LogIndex, Position, StateMachineError,
+    internal::execution::{Done, Executor, Rehearsed, Rerun, RowSource, RunSetup, RunWork, Undone, Unfit},
 };
 
 use super::{StoreMachine, version_in};
 use crate::store::{
     Store,
     logged_rows::MERGED_BYTES,
+    rehearsal::Offline,
     run::{Rules, Running, Uncommitted},
     table::Schema,
     transaction::Transaction,
 };
 
 impl<S: Store> StoreMachine<S> {
+    fn offline(&self) -> Offline<'_> {
+        Offline { database: &self.latest.database, schema: Schema(S::TABLES), version: S::VERSION }
+    }
+
     /// Calls `work` once, on the rows as the earlier runs have changed them.
     pub(in crate::store) fn in_run(
         &mut self,
@@ -32,9 +39,10 @@ impl<S: Store> StoreMachine<S> {
             let mut tables =
                 Transaction::in_run(write, database, Schema(S::TABLES), std::mem::take(overlay))?;
             capacities.take().into_iter().for_each(|it| tables.view.capacities = it);
-            let (rules, entry_bytes_max) = (Rules::of::<S>(), setup.entry_bytes_max);
+            let (rules, entry_bytes_max, build) =
+                (Rules::of::<S>(), setup.entry_bytes_max, self.directory.build);
             // An error of the batch would also undo the applied entries before it.
-            result = work(&mut Running { tables: &mut tables, own_work, rules, entry_bytes_max });
+            result = work(&mut Running { tables: &mut tables, own_work, rules, entry_bytes_max, build });
             (*overlay, *capacities) = (std::mem::take(tables.overlay()), Some(tables.capacities.clone()));
             Ok(Vec::new())
         })?;
@@ -47,12 +55,7 @@ impl<S: Store> Executor for StoreMachine<S> {
         self.in_run(setup, &mut |running| {
             // Since this node has started, the leader may have had other declarations.
             if setup.is_fresh {
-                let tables: &Transaction<'_> = running.tables;
-                let has_rows = |name: &str| tables.has_rows(name);
-                // A rehearsal begins a version that no membership has.
-                let version: u32 = tables.members_version.max(tables.version()?);
-                let fits = tables.catalog()?.check_switched(tables.schema, version, &has_rows);
-                fits.map_err(|error| Unfit(error.to_string()))?;
+                running.tables.check_declarations().map_err(|error| Unfit(error.to_string()))?;
             }
             work(running)
         })
@@ -61,6 +64,7 @@ impl<S: Store> Executor for StoreMachine<S> {
     fn write_rows(&mut self, source: &mut dyn RowSource) -> Result<(), StateMachineError> {
         let is_switch: bool = !std::mem::replace(&mut self.latest.is_switched, true);
         let (mut last, mut count): (LogIndex, u64) = Default::default();
+        let build: Option<u64> = (!self.is_offline).then_some(self.directory.build);
         self.write(|tables| {
             let (mut merged, mut bytes, mut may_have_members): (Vec<Bytes>, usize, bool) = Default::default();
             while let Some((index, rows)) = source.next_rows()? {
@@ -68,11 +72,11 @@ impl<S: Store> Executor for StoreMachine<S> {
                 bytes += rows.as_ref().map_or(0, Bytes::len);
                 merged.extend(rows);
                 if bytes >= MERGED_BYTES {
-                    tables.write_logged(&std::mem::take(&mut merged))?;
+                    tables.write_logged(&std::mem::take(&mut merged), build)?;
                     bytes = 0;
                 }
             }
-            tables.write_logged(&merged)?;
+            tables.write_logged(&merged, build)?;
             let records = source.records();
             if may_have_members {
                 tables.view.members_version = version_in::<S>(&records)?;
@@ -85,6 +89,33 @@ impl<S: Store> Executor for StoreMachine<S> {
         if is_switch {
             self.latest.database.flush()?;
         }
-        Ok(())
+        Ok(self.latest.database.unmark_if_misfit()?)
+    }
+
+    fn check_build(&mut self) -> Result<(), StateMachineError> {
+        self.offline().check(self.latest.is_switched)
+    }
+
+    fn begin_rehearsal(&mut self) -> Result<(), StateMachineError> {
+        self.offline().begin_rehearsal()
+    }
+
+    fn rehearse(
+        &mut self,
+        at: Position,
+        work: Option<Rerun<'_>>,
+        rows: &[u8],
+    ) -> Result<Option<Rehearsed>, StateMachineError> {
+        let setup = RunSetup { is_fresh: true, entry_bytes_max: usize::MAX, progress: Arc::default() };
+        let mut own: Option<Result<Done, Undone>> = None;
+        if let Some(work) = work {
+            self.in_run(&setup, &mut |running| {
+                own = Some(running.rerun(at, work)?);
+                Ok(())
+            })?;
+        }
+        let rehearsed: Option<Rehearsed> = own.map(|own| self.offline().compare(own, rows)).transpose()?;
+        self.offline().adopt(rows)?;
+        Ok(rehearsed)
     }
 }

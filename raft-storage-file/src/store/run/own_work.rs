@@ -126,11 +126,12 @@ impl Running<'_, '_> {
         if !is_first && self.tables.catalog()?.version >= at.version {
             return Ok(Vec::new());
         }
-        let mut duplicates: Option<String> = None;
+        let (mut duplicates, build): (Option<String>, u64) = (None, self.build);
         let rows = self.transact(at.id.index, usize::MAX, &mut |tables| {
             duplicates = tables.approach_version(at.version)?;
             if is_first {
-                tables.view.capacities = Arc::new(tables.capacities.with_shapes(tables.schema));
+                tables.view.capacities =
+                    Arc::new(tables.capacities.with_shapes(tables.schema).written_by(build));
             }
             tables.enter_version(tables.version()?);
             Ok(true)

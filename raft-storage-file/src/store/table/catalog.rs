@@ -43,9 +43,32 @@ pub(in crate::store) struct IndexHead {
     pub(in crate::store) rows: u64,
     /// The number of entries minus the number of their keys. Only a unique index counts them.
     pub(in crate::store) duplicates: u64,
+    /// Set once an operator has asked for new entries, which is possible only after the switch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::store) rebuild: Option<Rebuild>,
+}
+
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(in crate::store) enum Rebuild {
+    /// The steps remove the old entries, and no write adds one.
+    Emptying,
+    Emptied,
 }
 
 impl IndexHead {
+    pub(in crate::store) fn is_emptying(&self) -> bool {
+        self.rebuild == Some(Rebuild::Emptying)
+    }
+
+    pub(in crate::store) fn is_rebuilding(&self) -> bool {
+        self.rebuild.is_some() && !self.is_ready()
+    }
+
+    /// Returns whether the fill has passed the row with this key.
+    pub(in crate::store) fn has_filled(&self, key: &[u8]) -> bool {
+        self.below.as_ref().is_none_or(|below| key >= below)
+    }
+
     pub(in crate::store) fn is_ready(&self) -> bool {
         self.below.is_none() && self.duplicates == 0
     }

@@ -98,7 +98,9 @@ impl Protocol {
                 .min(limit.max(self.membership().version()).max(self.cluster_version.unwrap_or(0))),
         };
         let is_busy = self.declines_leadership() || self.applying.is_housekeeping;
-        if is_busy || self.is_impaired || self.is_log_full() || self.is_blocked_by_mismatch() {
+        // This report has no room for the request of a snapshot, which can also end the impairment.
+        let is_impaired: bool = self.is_impaired && self.needed_snapshot().is_none();
+        if is_busy || is_impaired || self.is_log_full() || self.is_blocked_by_mismatch() {
             return Readiness::blocked(version);
         }
         match self.needed_snapshot().filter(|_| self.is_new_enough()) {

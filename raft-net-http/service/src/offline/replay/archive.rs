@@ -17,7 +17,7 @@ use raft_actor::{
 };
 use tokio::runtime;
 
-use super::{Options, Replay, count_commands, explain};
+use super::{Options, Replay, count_commands, explain, warning_of};
 use crate::offline::{
     Result,
     backups::{self, Content, check_form, saved},
@@ -130,7 +130,8 @@ impl Replay<'_> {
             backups::write_with_members(output, head, *members, content, &mut |_| Ok(()))?;
             return Ok(format!("{summary}\n{}", saved(path, head)));
         }
-        archive.warnings.extend(self.finish(None, &mut replayer)?);
+        let only_lists: bool = self.only_lists(&replayer);
+        archive.warnings.extend(warning_of(self.finish(None, &mut replayer)?, only_lists)?);
         Ok(summary)
     }
 

@@ -1,111 +1,130 @@
-//! Compares the results of a replay with those of an earlier one, for `--against`.
+//! Compares the results of this build with the logged ones, or with those of an earlier replay, for
+//! `--against`.
 //!
 //! This build decodes both outputs. So a field that it has added gets its default in both, and the order of a
 //! set does not count.
 
 use std::{collections::BTreeMap, path::Path};
 
-use raft_actor::{GroupId, LogIndex};
+use raft_actor::{GroupId, LogIndex, internal::execution::Rehearsed};
 
-use super::executed::{FIRE, GONE};
-use crate::offline::{
-    Result,
-    files::{Input, Progress},
-    json, lines,
-    packing::{Packed, object},
+use super::{
+    earlier::Earlier,
+    executed::{FIRE, GONE, Outcome},
 };
-
-/// The keys of a line that can have the result of its command.
-const RESULTS: [&str; 7] = ["output", "skipped", "refused", "error", "failed", "conflict", GONE];
-
-/// One of those keys, and its value.
-type Outcome = (&'static str, Vec<u8>);
+use crate::offline::{Result, json, packing::Packed};
 
 pub(super) struct Comparison {
-    /// The earlier results that the replay has not reached yet.
-    results: BTreeMap<(Option<GroupId>, LogIndex), Outcome>,
+    earlier: Option<Earlier>,
     digests: BTreeMap<Option<GroupId>, Vec<u8>>,
     hash: fn(&[u8]) -> Option<u64>,
     compared: u64,
     differing: u64,
-    /// The commands that only this replay has.
-    new: u64,
-    has_other_digest: bool,
-    /// Whether the earlier digests are from release 0.1.6, which hashes lists without their order.
-    has_old_digests: bool,
+    differing_fires: u64,
+    /// The commands whose results are neither in the log nor in the earlier replay.
+    uncompared: u64,
 }
 
 impl Comparison {
-    pub(super) fn read(path: &Path, hash: fn(&[u8]) -> Option<u64>) -> Result<Comparison> {
-        let (mut results, mut digests, mut has_old_digests) = (BTreeMap::new(), BTreeMap::new(), false);
-        let read = lines::read(Input::open(path)?.reader(Progress::new("reading", true))?, &mut |line| {
-            let group: Option<GroupId> = line.optional("group")?;
-            if let Some(digest) = line.find("digest") {
-                digests.insert(group, digest.to_vec());
-                has_old_digests = line.find("digest_version").is_none();
-                return Ok(());
-            }
-            if line.find(FIRE).is_some() {
-                return Ok(());
-            }
-            let result = RESULTS.into_iter().find_map(|name| Some((name, line.find(name)?.to_vec())));
-            results.insert((group, line.get("index")?), result.ok_or("this is no line of `replay`")?);
-            Ok(())
-        });
-        read.map_err(|error| format!("{}: {error}", path.display()))?;
+    pub(super) fn new(earlier: Option<&Path>, hash: fn(&[u8]) -> Option<u64>) -> Result<Comparison> {
+        let (earlier, digests) = (earlier.map(Earlier::open).transpose()?, BTreeMap::new());
         Ok(Comparison {
-            results,
+            earlier,
             digests,
             hash,
             compared: 0,
             differing: 0,
-            new: 0,
-            has_other_digest: false,
-            has_old_digests,
+            differing_fires: 0,
+            uncompared: 0,
         })
     }
 
-    /// Returns the earlier result of a command, if it differs. An output that the log lacks never does.
+    fn earlier(&mut self, group: Option<GroupId>, index: LogIndex) -> Result<Option<Outcome>> {
+        self.earlier.as_mut().map_or(Ok(None), |it| it.take((group, index)))
+    }
+
+    fn are_equal(&self, (name, value): &Outcome, (other_name, other): &Outcome) -> bool {
+        let hash = |value: &[u8]| (*name == "output").then(|| (self.hash)(value)).flatten();
+        name == other_name && (value == other || hash(value).is_some_and(|it| Some(it) == hash(other)))
+    }
+
+    /// Returns the earlier result of a command that the log has without its rows, if that differs.
     pub(super) fn compare(
         &mut self,
         group: Option<GroupId>,
         index: LogIndex,
-        name: &str,
-        value: &[u8],
-    ) -> Option<Vec<u8>> {
-        let earlier = self.results.remove(&(group, index));
-        self.new += u64::from(earlier.is_none());
-        let (earlier_name, earlier) = earlier.filter(|(name, _)| *name != GONE)?;
-        self.compared += 1;
+        (name, value): &Outcome,
+    ) -> Result<Option<Outcome>> {
+        let earlier: Option<Outcome> = self.earlier(group, index)?;
+        self.uncompared += u64::from(earlier.is_none());
+        let Some(earlier) = earlier.filter(|(name, _)| *name != GONE) else { return Ok(None) };
         // The earlier value has lost some types on its way through JSON.
-        let value: Option<Vec<u8>> = through_json(value);
-        let hash = |value: &[u8]| (name == "output").then(|| (self.hash)(value)).flatten();
-        let is_equal =
-            |value: &Vec<u8>| *value == earlier || hash(value).is_some_and(|it| Some(it) == hash(&earlier));
-        if name == earlier_name && value.as_ref().is_some_and(is_equal) {
-            return None;
+        let differs: bool = through_json(value).is_none_or(|value| !self.are_equal(&(name, value), &earlier));
+        (self.compared, self.differing) = (self.compared + 1, self.differing + u64::from(differs));
+        Ok(differs.then_some(earlier))
+    }
+
+    /// Returns whether a rehearsed entry has other rows or another output. One that the log lacks never
+    /// differs.
+    pub(super) fn differs(
+        &mut self,
+        index: LogIndex,
+        rehearsed: &Rehearsed,
+        [own, logged]: [&Outcome; 2],
+    ) -> Result<bool> {
+        self.earlier(None, index)?;
+        let has_same_output: bool = self.are_equal(own, logged) || (logged.0 == GONE && own.0 == "output");
+        let differs: bool =
+            !has_same_output || !rehearsed.own_changes.is_empty() || !rehearsed.logged_changes.is_empty();
+        match logged.0 {
+            FIRE => self.differing_fires += u64::from(differs),
+            _ => (self.compared, self.differing) = (self.compared + 1, self.differing + u64::from(differs)),
         }
-        self.differing += 1;
-        Some(object(&[(earlier_name, Some(&earlier))]))
+        Ok(differs)
     }
 
-    pub(super) fn compare_digest(&mut self, group: Option<GroupId>, digest: &[u8]) {
-        self.has_other_digest |= self.digests.get(&group).is_some_and(|earlier| earlier != digest);
+    /// Passes a logged entry that no build decides, such as a correction.
+    pub(super) fn pass(&mut self, index: LogIndex) -> Result<()> {
+        self.earlier(None, index).map(drop)
     }
 
-    pub(super) fn verdict(self) -> Result<String> {
-        let Comparison { compared, differing, .. } = self;
-        let mut text: String = match (compared, differing) {
-            (0, _) => return Err("the two replays have no command in common".into()),
-            (_, 1..) => return Err(format!("{differing} of {compared} commands have other results").into()),
-            (_, 0) => format!("all {compared} commands have the same results"),
+    pub(super) fn note_digest(&mut self, group: Option<GroupId>, digest: Vec<u8>) {
+        self.digests.insert(group, digest);
+    }
+
+    pub(super) fn verdict(mut self) -> Result<String> {
+        self.earlier.as_mut().map(Earlier::finish).transpose()?;
+        let Comparison { compared, differing, differing_fires: fires, uncompared, .. } = self;
+        let advice: &str = "pass --against the output of a replay by the earlier build";
+        let mut text: String = match (compared, differing, fires) {
+            (_, _, 1..) => {
+                let counts: String =
+                    format!("{differing} of {compared} commands and {fires} calls of `fire`");
+                return Err(format!("{counts} have other results").into());
+            }
+            (0, ..) if self.earlier.is_none() => {
+                return Err(format!("the log has no results; {advice}").into());
+            }
+            (0, ..) => return Err("the two replays have no command in common".into()),
+            (_, 1.., _) => {
+                return Err(format!("{differing} of {compared} commands have other results").into());
+            }
+            (_, 0, _) => format!("all {compared} commands have the same results"),
         };
-        match self.new + self.results.len() as u64 {
-            0 if self.has_other_digest && self.has_old_digests => {
+        let Some(Earlier { unmatched, digests, has_old_digests, .. }) = self.earlier else {
+            if uncompared > 0 {
+                text += &format!("\nwarning: {uncompared} commands are from before the switch; {advice}");
+            }
+            return Ok(text);
+        };
+        let has_other_digest: bool =
+            self.digests.iter().any(|(group, own)| digests.get(group).is_some_and(|it| it != own));
+        match uncompared + unmatched {
+            0 if has_other_digest && has_old_digests => {
                 text += "\nthe final states were not compared, because the earlier release has another kind \
                          of digest; compare their exports";
             }
-            0 if self.has_other_digest => {
+            0 if has_other_digest => {
                 text += "\nwarning: the final states differ; unless a field or a type has changed, \
                          compare their exports";
             }

@@ -1,7 +1,7 @@
 //! An executed entry in a line of `replay`.
 
 use raft_actor::internal::{
-    execution::{Executed, Verdict, Work},
+    execution::{Executed, Rehearsed, Undone, Verdict, Work},
     offline::{CONFLICTED, without_mark},
 };
 
@@ -12,8 +12,19 @@ pub(super) const FIRE: &str = "fire";
 /// Replaces an output that the log lacks.
 pub(super) const GONE: &str = "gone";
 
-/// Returns the name and the value of the field that has the result.
-pub(super) fn result(command: &[u8], entry: Executed<'_>) -> (&'static str, Vec<u8>) {
+/// The name and the value of the field that has a result.
+pub(super) type Outcome = (&'static str, Vec<u8>);
+
+/// Returns the result that this build would have logged instead of `logged`.
+pub(super) fn own_result(rehearsed: &Rehearsed, logged: Executed<'_>) -> Outcome {
+    match &rehearsed.own {
+        Ok((output, _)) => result(&[], Executed { verdict: Verdict::Applied, output, ..logged }),
+        Err(Undone::Conflict(_)) => ("conflict", pack(&true)),
+        Err(_) => ("failed", pack(&true)),
+    }
+}
+
+pub(super) fn result(command: &[u8], entry: Executed<'_>) -> Outcome {
     let name: &str = match entry.verdict {
         _ if entry.work == Work::Fire => FIRE,
         Verdict::Failed if entry.output == CONFLICTED => "conflict",
@@ -28,10 +39,7 @@ pub(super) fn result(command: &[u8], entry: Executed<'_>) -> (&'static str, Vec<
 
 /// Returns the list of the application's changed rows.
 #[cfg(feature = "redb")]
-pub(super) fn rows(
-    dump: raft_storage_file::internal::Dump,
-    entry: Executed<'_>,
-) -> crate::offline::Result<Vec<u8>> {
+pub(super) fn rows(dump: raft_storage_file::internal::Dump, rows: &[u8]) -> crate::offline::Result<Vec<u8>> {
     use raft_storage_file::internal::RowChange;
 
     use crate::offline::packing::{collection, object};
@@ -41,5 +49,5 @@ pub(super) fn rows(
         let change = value.map_or(("removed", Some(&removed[..])), |value| ("value", Some(value)));
         object(&[("table", Some(&pack(&table))), ("key", Some(&key)), change])
     };
-    Ok(collection(rmp::Marker::Array32, &Vec::from_iter(dump.changes(entry.rows)?.into_iter().map(row))))
+    Ok(collection(rmp::Marker::Array32, &Vec::from_iter(dump.changes(rows)?.into_iter().map(row))))
 }
