@@ -382,7 +382,7 @@ async fn a_refusal_begins_with_its_reason_and_its_command_works() {
             &backups,
             &["--until-time", "2001-01-01 00:00:00 UTC"],
             "the times in the archive",
-            Some("that time"),
+            Some("the oldest state"),
         ),
         (&folder.path("empty"), &["--until-time", "20010101T000000Z"], &*folder.path("empty"), None),
         (&folder.path("absent"), &["--until-time", "20010101T000000Z"], "cannot read", None),

@@ -17,7 +17,9 @@ impl Archive {
     /// Returns the last entry that is known to precede a time, and a sentence that says so.
     pub(super) async fn find(&mut self, time_ms: u64) -> Result<(LogIndex, String), Refusal> {
         let timeline: Timeline = self.timeline_around(time_ms).await?;
-        let Moment { mark, index_max, distant_next } = timeline.find(time_ms).map_err(refuse)?;
+        let oldest: Option<LogIndex> = self.starts.first().map(|(index, _)| *index);
+        let Moment { mark, index_max, distant_next } =
+            timeline.find(time_ms).map_err(|it| refuse(it, oldest))?;
         // Of the entries that fit the time, only those from a backup on may be within reach.
         let start: LogIndex = self.history.coverage().start_of(mark.index);
         let backup: Option<LogIndex> = self.starts.iter().map(|(index, _)| *index).find(|it| *it >= start);
@@ -84,11 +86,17 @@ impl Archive {
     }
 }
 
-fn refuse(undated: Undated) -> Refusal {
+/// `oldest` is the index of the oldest backup. The times can begin before it.
+fn refuse(undated: Undated, oldest: Option<LogIndex>) -> Refusal {
     match undated {
         Undated::Before(time_ms) => {
             let reason: String = format!("the times in the archive begin at {}", shown_time(time_ms));
-            Refusal::from(reason).or_stop("for that time", Target::Time(time_ms))
+            match oldest {
+                Some(index) => {
+                    Refusal::from(reason).or_stop("for the oldest state", Target::Until(index.next().0))
+                }
+                None => Refusal::from(reason),
+            }
         }
         Undated::After(time_ms) => {
             let end: String =
