@@ -142,15 +142,17 @@ pub struct Readiness {
     pub version: u32,
     /// Set if the node has lost its state. It then needs a snapshot that covers at least this entry.
     /// The highest possible index means that the state machine is blocked, and that no snapshot helps. The
-    /// index before that one means that it works, but has much to apply.
+    /// index before that one means that it works, but has much to apply. The next lower one means that its
+    /// build can't read a part of the state.
     pub needs_snapshot: Option<LogIndex>,
 }
 
 impl Readiness {
     /// No snapshot covers this entry. So leaders of every release send none, and choose another successor.
     const BLOCKED: LogIndex = LogIndex(u64::MAX);
-    /// Older leaders treat this like `BLOCKED`.
+    /// Older leaders treat these two like `BLOCKED`.
     const BEHIND: LogIndex = LogIndex(u64::MAX - 1);
+    const IMPAIRED: LogIndex = LogIndex(u64::MAX - 2);
 
     pub(crate) fn blocked(version: u32) -> Readiness {
         Readiness { version, needs_snapshot: Some(Readiness::BLOCKED) }
@@ -166,6 +168,14 @@ impl Readiness {
 
     pub(crate) fn is_behind(self) -> bool {
         self.needs_snapshot == Some(Readiness::BEHIND)
+    }
+
+    pub(crate) fn impaired(version: u32) -> Readiness {
+        Readiness { version, needs_snapshot: Some(Readiness::IMPAIRED) }
+    }
+
+    pub(crate) fn is_impaired(self) -> bool {
+        self.needs_snapshot == Some(Readiness::IMPAIRED)
     }
 }
 

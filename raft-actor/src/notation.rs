@@ -78,6 +78,7 @@ pub fn show_mail(from: NodeId, to: NodeId, message: &Message) -> String {
             let version = if version > 1 { format!(" version={version}") } else { String::new() };
             let needs = match needs_snapshot {
                 _ if reply.readiness.is_blocked() => " blocked".to_owned(),
+                _ if reply.readiness.is_impaired() => " impaired".to_owned(),
                 // Almost every first reply has this mark, and no rule of Raft depends on it.
                 _ if reply.readiness.is_behind() => String::new(),
                 None => String::new(),

@@ -181,6 +181,36 @@ fn an_undecodable_row_fails_only_its_requests_and_a_correction_replaces_it_with_
 }
 
 #[test]
+fn a_row_that_no_node_can_decode_allows_a_transfer_and_moves_no_leadership() {
+    on_site(11, Config::default(), async |site| {
+        let users = vec![(1, "ada".to_owned())];
+        site.servers[&1].register(Register { users, fee: Some(1000), padding: 0 }).await.unwrap();
+        site.wait(1000).await;
+        site.start_all(NARROW).await;
+        let successor = site.leader().await % 3 + 1;
+        site.lead(successor).await;
+        let term = site.status(successor).await.term;
+        site.wait(10_000).await;
+        assert_eq!((site.leader().await, site.status(successor).await.term), (successor, term));
+    });
+}
+
+#[test]
+fn a_rebuilt_index_stays_until_the_version_that_drops_it_has_begun() {
+    on_site(12, Config::default(), async |site| {
+        for (id, mail) in [(1, "Ada"), (2, "ada")] {
+            site.register(1, id, mail).await.unwrap();
+        }
+        site.start_all(SECOND).await;
+        site.wait(3000).await;
+        assert!(site.status(site.leader().await).await.store_problem.unwrap().contains("version 2 waits"));
+        site.reindex().await;
+        site.wait(3000).await;
+        assert_eq!(site.ids(1, "Ada").await, Ok(vec![1]));
+    });
+}
+
+#[test]
 fn a_rollback_keeps_the_rows_of_a_new_table_and_a_rename_is_refused() {
     on_site(9, Config::default(), async |site| {
         site.start_all(OTHER_RULE).await;

@@ -21,8 +21,8 @@ const SAMPLED_BYTES: usize = 4 << 20;
 /// Names the ways out if this build can't handle some rows of a table.
 pub(super) fn advice_for_rows(table: &str) -> String {
     format!(
-        "start the earlier build or a fixed one, or list such rows with `raftctl table faulty {table}`, and \
-         correct them"
+        "start the earlier build or a fixed one, or list such rows on this node with \
+         `raftctl table faulty {table}`, and correct them if their table is correctable"
     )
 }
 
@@ -117,8 +117,8 @@ impl View<'_> {
         let name: &'static str = index.info().name;
         let message: String = format!(
             "the function of the index `{name}` gives other keys than the stored ones, so this node neither \
-             reads the index nor changes its table; start the earlier build or a fixed one, or, if all nodes \
-             report this, run `raftctl table reindex {name}`"
+             reads the index nor changes its table; start the earlier build or a fixed one, or run \
+             `raftctl table reindex {name}` once all nodes have this build"
         );
         self.misfits().add((name, Effect::Blocks), key, message);
     }

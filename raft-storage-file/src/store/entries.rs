@@ -111,11 +111,17 @@ impl View<'_> {
         indexes.iter().map(entry).collect()
     }
 
-    /// Fails if an operator has emptied an index that requests rely on, and it is not complete again.
-    pub(super) fn refuse_rebuilt(&self, IndexInfo { name, since, .. }: &IndexInfo) -> Result<(), StoreError> {
-        if self.catalog()?.indexes.get(*name).is_some_and(|it| it.is_rebuilding())
-            && *since <= self.version()?
-        {
+    /// Returns whether an operator has emptied an index that requests rely on, and it is not complete again.
+    pub(super) fn is_awaited(&self, IndexInfo { name, since, .. }: &IndexInfo) -> Result<bool, StoreError> {
+        Ok(self.catalog()?.indexes.get(*name).is_some_and(|it| it.is_rebuilding())
+            && *since <= self.version()?)
+    }
+
+    pub(super) fn refuse_rebuilt(
+        &self,
+        index @ IndexInfo { name, .. }: &IndexInfo,
+    ) -> Result<(), StoreError> {
+        if self.is_awaited(index)? {
             let message = format!("an operator rebuilds the index `{name}`; try again later");
             return self.noted(Err(StoreError::of(Cause::Later, message)));
         }

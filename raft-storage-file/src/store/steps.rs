@@ -98,8 +98,10 @@ impl Transaction<'_> {
         for index in self.schema.indexes().filter(|it| it.info().since <= version) {
             let (name, until) = (index.info().name, index.info().until.filter(|until| *until <= version));
             match (self.catalog()?.indexes.get(name), until) {
-                // Its fill may be stuck, and would then block the others.
-                (Some(head), Some(until)) if head.below.is_some() => self.start(Start::Drop(name, until))?,
+                // Its fill may be stuck, and would then block the others. But requests wait for a rebuild.
+                (Some(head), Some(until)) if head.below.is_some() && !self.is_awaited(index.info())? => {
+                    self.start(Start::Drop(name, until))?
+                }
                 (None, None) => self.start(Start::Fill(index))?,
                 _ => {}
             }

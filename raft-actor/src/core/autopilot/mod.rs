@@ -72,7 +72,7 @@ impl Autopilot {
             node,
             has_log: view.follower(node).is_some_and(|it| it.match_index == view.last_log_id().index),
             works: self.health.member(view, node).works
-                && view.follower(node).is_some_and(|it| !it.is_behind),
+                && view.follower(node).is_some_and(|it| !it.is_behind && !it.is_impaired),
         });
         next_move(Leader {
             handicap,

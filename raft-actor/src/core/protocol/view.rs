@@ -25,6 +25,8 @@ pub(crate) struct Follower {
     pub(crate) is_ready: bool,
     /// Whether it declines leadership, as it does while its log is full.
     pub(crate) is_blocked: bool,
+    /// Whether its build can't read a part of its state.
+    pub(crate) is_impaired: bool,
     /// Whether its build gets another result than a receipt records.
     pub(crate) has_mismatch: bool,
     /// Whether it has [much to apply](super::backlog).
@@ -84,6 +86,7 @@ impl Protocol {
             only_empty: peer.only_empty,
             is_ready: self.is_ready(peer),
             is_blocked: peer.readiness.is_blocked(),
+            is_impaired: peer.readiness.is_impaired(),
             has_mismatch: peer.has_mismatch(),
             is_behind: self.is_peer_behind(peer),
             is_close,

@@ -130,7 +130,7 @@ struct NewShop;
 impl Store for NewShop {
     type Command = Command;
     type Output = u64;
-    const TABLES: &[&dyn AnyTable] = &[&NEW_ITEMS, &LABELS];
+    const TABLES: &[&dyn AnyTable] = &[&NEW_ITEMS, &COUNTS, &LABELS];
 
     fn apply(tables: &mut Transaction, _: Position, command: Command) -> StoreResult<u64> {
         let Command::Tag(name, label) = command else { panic!("the database contains the other commands") };
@@ -158,9 +158,10 @@ async fn a_release_adds_a_table_and_a_field_and_the_old_one_never_drops_their_da
     new.write(Command::Tag("pear".into(), "new".into())).await.unwrap();
     back_up(&new, &file).await;
     new.node().shutdown().await;
-    let error = restored::<Shop>(&copy, &file).await.unwrap_err().to_string();
-    assert!(error.contains("`items`") && error.contains("label"), "{error}");
-    assert!(!copy.join("store/state.part").exists());
+    let old = restored::<Shop>(&copy, &file).await.unwrap();
+    let warning = old.node().status().await.storage_warning.unwrap();
+    assert!(warning.contains("`items`") && warning.contains("label"), "{warning}");
+    old.node().shutdown().await;
 
     let old = alone::<Shop>(&node).await.unwrap();
     let error = old.read(|tables| tables.get(ITEMS, "pear")).await.unwrap().unwrap_err();

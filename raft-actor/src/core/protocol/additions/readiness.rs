@@ -98,15 +98,20 @@ impl Protocol {
                 .min(limit.max(self.membership().version()).max(self.cluster_version.unwrap_or(0))),
         };
         let is_busy = self.declines_leadership() || self.applying.is_housekeeping;
-        // This report has no room for the request of a snapshot, which can also end the impairment.
-        let is_impaired: bool = self.is_impaired && self.needed_snapshot().is_none();
-        if is_busy || is_impaired || self.is_log_full() || self.is_blocked_by_mismatch() {
+        if is_busy || self.is_log_full() || self.is_blocked_by_mismatch() {
             return Readiness::blocked(version);
         }
         match self.needed_snapshot().filter(|_| self.is_new_enough()) {
+            None if self.is_impaired => Readiness::impaired(version),
             None if self.is_behind(self.now) => Readiness::behind(version),
             needs_snapshot => Readiness { version, needs_snapshot },
         }
+    }
+
+    /// Returns whether a peer reports a state that can serve. One undecodable row impairs all nodes, so an
+    /// impaired leader demands no more than it has. It could otherwise neither hand over nor add a voter.
+    pub(super) fn reports_usable_state(&self, peer: &Progress) -> bool {
+        peer.readiness.needs_snapshot.is_none() || (self.is_impaired && peer.readiness.is_impaired())
     }
 
     /// If this node leads, and all members that apply commands can apply a newer version, puts that version

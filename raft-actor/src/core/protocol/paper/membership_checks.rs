@@ -130,7 +130,7 @@ impl Protocol {
         let lag_max = self.config.promotion_lag_max;
         // A snapshot of a few entries can take any time to arrive.
         let needs_snapshot = |peer: &Progress| {
-            peer.match_index() < self.log.purged().index || peer.readiness.needs_snapshot.is_some()
+            peer.match_index() < self.log.purged().index || !self.reports_usable_state(peer)
         };
         if peer.is_some_and(needs_snapshot) {
             return Err(ChangeError::Lagging { node, lag, lag_max });

@@ -47,7 +47,7 @@ impl Protocol {
 
     /// Returns whether the state machine of a peer can apply the log.
     pub(super) fn is_ready(&self, peer: &Progress) -> bool {
-        peer.readiness.needs_snapshot.is_none() && peer.readiness.version >= self.membership().version()
+        self.reports_usable_state(peer) && peer.readiness.version >= self.membership().version()
     }
 
     /// A peer that has failed on a later entry than this leader can still send the snapshot for this one.
@@ -77,6 +77,7 @@ impl Protocol {
             let serves = !self.is_peer_behind(peer) && self.is_close(peer);
             (
                 !peer.is_disconnected,
+                !peer.readiness.is_impaired(),
                 serves,
                 peer.match_index(),
                 membership.priority(**node),
