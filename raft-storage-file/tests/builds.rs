@@ -6,7 +6,7 @@ mod users;
 
 use std::fmt::{Debug, Display};
 
-use raft_actor::{Config, internal::Corrected};
+use raft_actor::{Config, NodeId, internal::Corrected};
 
 use self::{
     site::{Site, correction, on_site},
@@ -192,6 +192,24 @@ fn a_row_that_no_node_can_decode_allows_a_transfer_and_moves_no_leadership() {
         let term = site.status(successor).await.term;
         site.wait(10_000).await;
         assert_eq!((site.leader().await, site.status(successor).await.term), (successor, term));
+    });
+}
+
+#[test]
+fn a_leader_whose_entries_fit_only_its_own_build_can_be_rolled_back() {
+    on_site(13, Config::default(), async |site| {
+        site.register(1, 1, "ada").await.unwrap();
+        site.restart(3, EDITED).await;
+        site.lead(3).await;
+        site.register(3, 2, "Bob").await.unwrap();
+        assert_fails(site.ids(1, "Bob").await, "does not fit");
+        site.wait(1000).await;
+        site.servers[&3].any().transfer_leadership(Some(NodeId(1))).await.unwrap();
+        site.restart(3, FIRST).await;
+        site.wait(3000).await;
+        site.reindex().await;
+        site.assert_healthy().await;
+        assert_eq!(site.ids(3, "Bob").await, Ok(vec![2]));
     });
 }
 

@@ -81,7 +81,7 @@ impl From<StoreError> for Error {
         }
         // The cause can quote paths and stored values, which a client must not see.
         tracing::error!("a read has failed: {error}");
-        let message = "this node cannot read its database; use another node, and see the log of this one";
+        let message = "this node cannot read or decode a row; use another node, and see the log of this one";
         // The handler may have written before it read.
         ApiError { done: Done::Maybe, ..ApiError::new(ErrorKind::Unavailable, message) }.into()
     }

@@ -116,9 +116,9 @@ impl View<'_> {
     pub(super) fn note_wrong_index(&self, index: &dyn AnyIndex, key: &[u8]) {
         let name: &'static str = index.info().name;
         let message: String = format!(
-            "the function of the index `{name}` gives other keys than the stored ones, so this node neither \
-             reads the index nor changes its table; start the earlier build or a fixed one, or run \
-             `raftctl table reindex {name}` once all nodes have this build"
+            "the function of the index `{name}` gives other keys than the stored ones, so a node with this \
+             build neither reads the index nor changes its table; give all nodes the build that you keep, \
+             and if they still report this, run `raftctl table reindex {name}`"
         );
         self.misfits().add((name, Effect::Blocks), key, message);
     }

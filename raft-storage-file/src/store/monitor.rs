@@ -138,8 +138,7 @@ impl DatabaseMonitor for Monitor {
 
     fn warning(&self) -> Option<String> {
         let current = lock(&self.current);
-        let misfits =
-            current.database.health.misfits.describe().map(|it| format!("{it}; upgrade no other node"));
+        let misfits: Option<String> = current.database.health.misfits.describe();
         current.database.file().ok().and(misfits.or(current.findings.warning.clone()))
     }
 

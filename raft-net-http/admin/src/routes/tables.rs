@@ -57,7 +57,7 @@ fn check_versions(Cluster { members, nodes, .. }: &Cluster) -> Result<(), ApiErr
         Some(newer) => {
             let message = format!(
                 "corrections are refused during an upgrade: node {} has version {}, but version {} is in \
-                 force; finish the upgrade",
+                 force; finish the upgrade, or return that node to the earlier build",
                 newer.id, newer.version, members.version
             );
             Err(ApiError::new(ErrorKind::Conflict, message))

@@ -51,9 +51,13 @@ impl Protocol {
     }
 
     /// A peer that has failed on a later entry than this leader can still send the snapshot for this one.
-    /// And any failed peer can append a decision, unlike a leader whose disk is full or hangs.
+    /// And any failed peer can append a decision, unlike a leader whose disk is full or hangs. In a store,
+    /// the peers can be impaired by the rows of this leader, which must then be able to leave.
     fn can_succeed(&self, peer: &Progress) -> bool {
         self.is_ready(peer)
+            || (self.executes
+                && peer.readiness.is_impaired()
+                && peer.readiness.version >= self.membership().version())
             || self.is_overtaken_by(peer)
             || self.holds_back(peer)
             || (self.disk_is_behind_quorum() && peer.has_failed())
