@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use super::{
     capacities::CAPACITIES_KEY,
     entries::{NoEntry, guarded_entry},
-    error::{Cause, StoreError},
+    error::{Cause, StoreError, advice_for_rows},
     key::{after, row_key, take_table_name},
     misfits::Effect,
     table::{AnyIndex, AnyTable, IndexInfo},
@@ -17,14 +17,6 @@ use super::{
 /// How much a sample reads of each table and index.
 const SAMPLED_ROWS: usize = 1000;
 const SAMPLED_BYTES: usize = 4 << 20;
-
-/// Names the ways out if this build can't handle some rows of a table.
-pub(super) fn advice_for_rows(table: &str) -> String {
-    format!(
-        "start the earlier build or a fixed one, or list such rows on this node with \
-         `raftctl table faulty {table}`, and correct them if their table is correctable"
-    )
-}
 
 pub(super) fn function_has_panicked(IndexInfo { name, table, .. }: &IndexInfo) -> String {
     format!("the function of the index `{name}` has panicked for a row; {}", advice_for_rows(table))

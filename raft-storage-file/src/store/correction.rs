@@ -9,11 +9,10 @@ use raft_actor::{
 };
 
 use super::{
-    entries::Author,
     error::StoreError,
     key::row_key,
     table::{AnyTable, Kind, Schema},
-    transaction::Transaction,
+    transaction::{Author, Transaction},
 };
 
 impl Schema {

@@ -12,7 +12,7 @@ use super::{
     error::{Cause, StoreError},
     key::{after, row_key},
     table::{AnyIndex, IndexInfo},
-    transaction::{Transaction, View},
+    transaction::{Author, Transaction, View},
 };
 
 #[derive(PartialEq)]
@@ -127,14 +127,6 @@ impl View<'_> {
         }
         Ok(())
     }
-}
-
-/// Who writes a row.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum Author {
-    Application,
-    /// May replace an undecodable row, and mend the table of a unique index that is rebuilt.
-    Operator,
 }
 
 impl Transaction<'_> {

@@ -4,8 +4,6 @@ use std::{fmt, io, panic::resume_unwind};
 
 use raft_actor::OutboxFull;
 
-use super::check::advice_for_rows;
-
 /// The store refuses a write, a table does not match its declaration, or the database has failed. Pass it on
 /// with `?`. The command then changes nothing, and its client gets:
 ///
@@ -110,6 +108,14 @@ impl StoreError {
             format!("cannot decode a row of the table `{table}`: {cause}; {}", advice_for_rows(table)),
         )
     }
+}
+
+/// Names the ways out if this build can't handle some rows of a table.
+pub(super) fn advice_for_rows(table: &str) -> String {
+    format!(
+        "start the earlier build or a fixed one, or list such rows on this node with \
+         `raftctl table faulty {table}`, and correct them if their table is correctable"
+    )
 }
 
 /// A failed fsync must pass neither for a full disk nor for another shortage.

@@ -18,7 +18,6 @@ use super::{
     capacities::Capacities,
     cursor::{Cursor, bounds},
     database::{Database, lease::Lease},
-    entries::Author,
     error::{Cause, StoreError},
     health::Health,
     key::{Key, Prefix, after, row_key},
@@ -253,6 +252,14 @@ pub struct Transaction<'a> {
     pub(super) started_version: u32,
     /// In a run, the size that the rows of the entry may have, and that of the whole entry.
     limit: (usize, usize),
+}
+
+/// Who writes a row.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Author {
+    Application,
+    /// May replace an undecodable row, and mend the table of a unique index that is rebuilt.
+    Operator,
 }
 
 impl<'a> Transaction<'a> {
