@@ -4,38 +4,38 @@ mod as_root {
     use std::{
         error::Error,
         fs::{self, File},
+        io::{self, Read},
         path::{Path, PathBuf},
         process::ExitCode,
-        sync::{Arc, Mutex},
+        sync::Arc,
         time::Duration,
     };
 
-    use raft_actor::{ClusterId, ClusterTime, NodeId, Status, error::SnapshotError};
+    use raft_actor::{
+        BatchStateMachine, ClusterId, ClusterTime, NodeId, Status, error::SnapshotError,
+        state_machine::Records,
+    };
     use raft_harness::small_disk::SmallDisk;
     use raft_net_http::settings::{DEFINITIONS, Sources};
     use raft_service::{
         Consistency, Position, Settings, cannot_start,
         raft_actor_client::Operator,
-        store::{self, AnyTable, Store, StoreResult, StoreService, Table, Transaction, View},
+        store::{self, AnyTable, Store, StoreMachine, StoreResult, StoreService, Table, Transaction, View},
     };
-    use serde::{Deserialize, Serialize};
+    use raft_storage_file::internal::Place;
     use tokio::task::JoinHandle;
 
-    const TEXTS: Table<u64, Text> = Table::new("texts");
+    const TEXTS: Table<u64, String> = Table::new("texts");
 
-    /// This disk fills up when a row is decoded while this file exists.
-    static TRAP: Mutex<Option<(Arc<SmallDisk>, PathBuf)>> = Mutex::new(None);
+    /// A snapshot whose first read fills the disk, once the new database exists.
+    struct Trap<'a>(&'a [u8], Option<(&'a SmallDisk, PathBuf)>);
 
-    #[derive(PartialEq, Serialize, Deserialize)]
-    #[serde(from = "String")]
-    struct Text(String);
-
-    impl From<String> for Text {
-        fn from(text: String) -> Text {
-            if let Some((disk, _)) = TRAP.lock().unwrap().take_if(|(_, file)| file.exists()) {
+    impl Read for Trap<'_> {
+        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+            if let Some((disk, _)) = self.1.take_if(|(_, file)| file.exists()) {
                 disk.fill();
             }
-            Text(text)
+            self.0.read(buffer)
         }
     }
 
@@ -50,7 +50,7 @@ mod as_root {
 
         fn apply(tables: &mut Transaction, _: Position, text: String) -> StoreResult<u64> {
             let last = tables.range(TEXTS, ..)?.next_back().transpose()?.map_or(0, |row| row.0);
-            tables.create(TEXTS, &(last + 1), &Text(text)).map(|()| last + 1)
+            tables.create(TEXTS, &(last + 1), &text).map(|()| last + 1)
         }
 
         fn is_refusal(_: &u64) -> bool {
@@ -265,18 +265,22 @@ mod as_root {
         status.replication_error.as_ref().is_some_and(|error| error.contains("no space"))
     }
 
-    #[tokio::test]
+    #[test]
     #[ignore = "needs root, to mount a tmpfs"]
-    async fn an_install_continues_after_another_program_has_filled_the_disk_in_its_middle() {
-        let mut trio = Trio::new("store").await;
-        let unfinished = trio.directory.path().join("3/store/state.part");
-        *TRAP.lock().unwrap() = Some((trio.disks[2].clone(), unfinished));
-        let behind = trio.start_next().await;
-        until(&behind, lacks_space).await;
-        trio.disks[2].clear();
-        let applied = trio.running[0].node().status().await.applied_index;
-        until(&behind, |it| it.applied_index >= applied).await;
-        trio.stop().await;
+    fn an_install_continues_after_another_program_has_filled_the_disk_in_its_middle() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = SmallDisk::new(directory.path().join("store"), 32).unwrap();
+        let mut machine =
+            StoreMachine::<List>::open(&Place::on_real_disk(directory.path(), NodeId(1), false), None)
+                .unwrap();
+        let mut snapshot = Vec::new();
+        machine.snapshot().unwrap().unwrap()(&mut snapshot).unwrap();
+
+        let mut trap = Trap(&snapshot, Some((&disk, directory.path().join("store/state.part"))));
+        let error = machine.restore(&Records::new(), &mut trap).unwrap_err().to_string();
+        assert!(trap.1.is_none() && error.to_lowercase().contains("no space"), "{error}");
+        disk.clear();
+        machine.restore(&Records::new(), &mut &*snapshot).unwrap();
     }
 
     #[tokio::test]

@@ -1,6 +1,7 @@
 //! Ships a release with a bug, and returns to the previous executable, as the book describes.
 
 use std::{
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     process::Command,
     sync::{
         Mutex,
@@ -54,19 +55,23 @@ fn a_release_with_a_bug_is_rolled_back_without_a_failed_request() {
     };
     thread::scope(|scope| {
         scope.spawn(|| {
-            for number in (0..5000).take_while(|_| !has_ended.load(Ordering::Relaxed)) {
+            for number in (0..).take_while(|_| !has_ended.load(Ordering::Relaxed)) {
                 let (status, booking) = hold(&addresses, number);
                 assert_eq!(status, 201, "{booking}");
                 held.lock().unwrap().push(booking);
                 thread::sleep(Duration::from_millis(100));
             }
         });
-        await_length(10);
-        ship(&mut nodes, || earlier("faulty"));
-        await_length(11);
-        ship(&mut nodes, booking);
-        await_length(10);
+        // The scope would wait for the client after a failure.
+        let steps = catch_unwind(AssertUnwindSafe(|| {
+            await_length(10);
+            ship(&mut nodes, || earlier("faulty"));
+            await_length(11);
+            ship(&mut nodes, booking);
+            await_length(10);
+        }));
         has_ended.store(true, Ordering::Relaxed);
+        steps.unwrap_or_else(|panic| resume_unwind(panic));
     });
 
     // The results of the faulty build stay, also for a retry.
