@@ -183,7 +183,7 @@ fn the_log_archive_in_a_bucket_outlasts_a_hang_and_expires() {
         await_status("The log archive lacks this node's entries");
         server.signal("CONT");
         await_status("and has every entry");
-        wait_until(TIMEOUT, "the expiry", || !archive.names("cluster1-").contains(&first));
-        assert_eq!(archive.names("cluster1-").len(), 1);
+        // The upload that has hung can arrive after the first expiry.
+        wait_until(TIMEOUT, "the expiry", || matches!(&archive.names("cluster1-")[..], [it] if *it != first));
     });
 }
