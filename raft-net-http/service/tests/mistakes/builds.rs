@@ -144,18 +144,17 @@ async fn another_initial_state_of_the_shards_is_reported() {
     raft.groups().shutdown().await;
 }
 
-/// With the capacity 0, the outbox has another name.
+/// With the capacity 0, it lacks the outbox, like the build before that one.
 struct Stored<const CAPACITY: u64>;
 
 impl<const CAPACITY: u64> Stored<CAPACITY> {
-    const CHARGES: OutboxTable<()> =
-        OutboxTable::named(if CAPACITY > 0 { "charges" } else { "new" }, CAPACITY);
+    const CHARGES: OutboxTable<()> = OutboxTable::named("charges", CAPACITY);
 }
 
 impl<const CAPACITY: u64> Store for Stored<CAPACITY> {
     type Command = ();
     type Output = bool;
-    const TABLES: &[&dyn AnyTable] = &[&Self::CHARGES];
+    const TABLES: &[&dyn AnyTable] = if CAPACITY > 0 { &[&Self::CHARGES] } else { &[] };
 
     fn apply(tables: &mut Transaction, at: Position, (): ()) -> StoreResult<bool> {
         Ok(tables.enqueue(Self::CHARGES, at, &())?.is_ok())
@@ -167,7 +166,7 @@ impl<const CAPACITY: u64> Store for Stored<CAPACITY> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_replica_of_a_store_gets_the_stored_capacity_and_a_renamed_outbox_is_reported() {
+async fn a_new_replica_of_a_store_gets_the_stored_capacity_and_an_unlisted_outbox_is_reported() {
     let (data, empty) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let first = settings(data.path(), &[]);
     let raft = store::builder::<Stored<3>>().settings(first.clone()).start().await.unwrap();
@@ -188,6 +187,6 @@ async fn a_new_replica_of_a_store_gets_the_stored_capacity_and_a_renamed_outbox_
         _ = server.await.unwrap();
     }
 
-    let renamed = store::builder::<Stored<0>>().settings(first).start().await.unwrap();
-    serving(renamed, |_| {}, |address| await_notice(address, "2 events in them wait")).await;
+    let earlier = store::builder::<Stored<0>>().settings(first).start().await.unwrap();
+    serving(earlier, |_| {}, |address| await_notice(address, "2 events in them wait")).await;
 }
