@@ -48,6 +48,7 @@
 //! result     0 | log id | length u32 | output     1 (not leader)     2 | leader u64     3 (overloaded)
 //!            4 | bytes u64 | bytes_max u64 (too large)     5 (unknown)     6 (stopped)
 //!            7 | version u32 | version in force u32 (not yet)     8 | length u32 | reason (rejected)
+//!            9 | length u32 | reason (unreachable; only after the switch of a store)
 //! ```
 //!
 //! Entries don't contain their index. The first one has the index `prev_log_id.index + 1`, and the others
