@@ -54,10 +54,18 @@ need_etcd_clients() {
     need_python "${python_packages[@]}"
 }
 
+# Debian's Node.js is too old, so this installs none.
+need_node() {
+    local version
+    version=$(node --version 2>/dev/null) || fail "node is missing; install Node.js 26 or later"
+    version=${version#v}
+    [ "${version%%.*}" -ge 26 ] || fail "node has version $version; install Node.js 26 or later"
+}
+
 # Puts the generators, `tsc` and `schemathesis` on the path.
 need_openapi_tools() {
     need_python "${openapi_packages[@]}"
-    need_program npm npm
+    need_node
     local root
     root=$cache/npm-$(cksum <<<"${node_packages[*]}" | cut -d' ' -f1)
     cached "$root" npm install --silent --no-audit --no-fund --prefix "$root" "${node_packages[@]}"

@@ -60,12 +60,25 @@ fn no_deployment_file_runs_init() {
     }
 }
 
-/// Users copy this manifest, but this workspace builds the template without it.
+/// Users copy these manifests, but no test makes a release build with them.
 #[test]
-fn a_release_build_of_the_template_checks_for_overflows() {
-    let manifest = read("example-app/template/Cargo.toml");
-    let profile = manifest.split("\n[").find(|table| table.starts_with("profile.release]")).unwrap();
-    assert!(profile.lines().any(|line| line == "overflow-checks = true"), "{profile}");
+fn every_manifest_names_the_rust_version_and_checks_for_overflows() {
+    let version = format!("rust-version = \"{}\"", env!("CARGO_PKG_RUST_VERSION"));
+    for file in [
+        "Cargo.toml",
+        "README.md",
+        "docs/sqlite/Cargo.toml",
+        "docs/sqlite/README.md",
+        "docs/src/guides/shards.md",
+        "docs/src/tutorial/queue.md",
+        "example-app/composed/Cargo.toml",
+        "example-app/template/Cargo.toml",
+    ] {
+        let text = read(file);
+        assert!(text.lines().any(|line| line == version), "{file}");
+        let profile = text.split("\n[").find(|table| table.starts_with("profile.release]")).expect(file);
+        assert!(profile.lines().any(|line| line == "overflow-checks = true"), "{file}");
+    }
 }
 
 #[test]

@@ -22,7 +22,10 @@ const ERRORS: [&str; 6] =
 /// The tables of settings: the subject of each, and its keys.
 const SETTINGS: [(&str, &str); 12] = [
     ("identity", "cluster_id node_id data members join restore witness witnesses priorities"),
-    ("addresses and access", "address peer_address client_addresses certs public_certs tokens insecure"),
+    (
+        "addresses and access",
+        "address peer_address client_addresses certs public_certs tokens trust_loopback insecure",
+    ),
     ("the process", "http_workers body_bytes_max trace"),
     (
         "self-repair",

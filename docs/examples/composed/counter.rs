@@ -2,7 +2,7 @@ use std::{env, error::Error, process::ExitCode};
 
 use actix_web::web;
 use raft_actor::{ClusterId, Node, NodeId, Position, StateMachine};
-use raft_net_http::{Endpoint, HttpTransport, run};
+use raft_net_http::{Endpoint, HttpTransport, Listen, run};
 use raft_storage_file::{FileLog, Identity};
 
 #[derive(Default)]
@@ -35,7 +35,8 @@ async fn main() -> Result<ExitCode, Box<dyn Error>> {
         .await?;
     let peers = Endpoint::new(cluster_id, id, node.inbox());
     let data = web::Data::new(node.clone());
-    Ok(run(&node, &peers, format!("127.0.0.1:700{id}"), move |app| {
+    let listen = Listen::on(format!("127.0.0.1:700{id}")).trust_loopback();
+    Ok(run(&node, &peers, listen, move |app| {
         app.app_data(data.clone()).route("/add/{n}", web::post().to(add));
     })
     .await)

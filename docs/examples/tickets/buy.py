@@ -31,6 +31,10 @@ def is_temporary(error: httpx.HTTPError) -> bool:
         return error.response.status_code in (408, 429, 502, 503, 504)
     return isinstance(error, httpx.TransportError)
 
+def retry_after(error: httpx.HTTPError) -> int:
+    text = error.response.headers.get("retry-after", "") if isinstance(error, httpx.HTTPStatusError) else ""
+    return int(text) if text.isdecimal() else 0
+
 def retry(clients: Clients, send: Callable[..., Any], seconds: float = 60, **arguments: Any) -> Any:
     deadline = time.monotonic() + seconds
     for attempt, client in enumerate(itertools.cycle(clients.copy()), 1):
@@ -40,11 +44,12 @@ def retry(clients: Clients, send: Callable[..., Any], seconds: float = 60, **arg
         try:
             return send(client=client, **arguments)
         except httpx.HTTPError as error:
-            if not is_temporary(error) or time.monotonic() >= deadline:
+            pause = max(retry_after(error), random.uniform(0.05, 0.1) * min(attempt, 20))
+            if not is_temporary(error) or time.monotonic() + pause >= deadline:
                 raise
         # Later calls try this node last.
         clients[:] = sorted(clients, key=lambda other: other is client)
-        time.sleep(random.uniform(0.05, 0.1) * min(attempt, 20))
+        time.sleep(pause)
     raise ValueError("the list of clients is empty")
 
 def write_once(clients: Clients, command: Any, seconds: float = 60, key: str | None = None) -> Any:
