@@ -63,6 +63,8 @@ example-app/booking/src/machine/tests.rs output.is_err()
 example-app/booking/tests/earlier/by_hand.rs output.is_err()
 example-app/booking/tests/earlier/by_hand/both.rs output.is_err()
 END
+    # The cursor of another user's scan is refused.
+    sed -i 's|\["/me/bookings", &next\]|["/me/bookings"]|' "$1/example-app/booking/tests/main.rs"
 }
 
 # create_old_workspace DIRECTORY: this workspace, with the book and the example services of the baseline.

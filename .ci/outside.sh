@@ -13,8 +13,7 @@ create_readme_project() {
     [[ $dependencies = *"git = \"$placeholder\""* ]] || fail "README.md has no dependency on $placeholder"
     mkdir -p "$1/src"
     cp example-app/counter/src/main.rs "$1/src/main.rs"
-    printf '[package]\nname = "readme-counter"\nedition = "2024"\n\n[dependencies]\n%s\n' \
-        "${dependencies//"git = \"$placeholder\""/$2}" >"$1/Cargo.toml"
+    sed 's/^name = .*/name = "readme-counter"/' <<<"${dependencies//"git = \"$placeholder\""/$2}" >"$1/Cargo.toml"
     # The S3 client of the tests enables these features. Without them, cargo would build actix-web again.
     # The other names keep the program from using the crates.
     printf '%s\n' 'shared-slab = { package = "slab", version = "*" }' \

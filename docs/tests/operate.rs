@@ -60,7 +60,16 @@ fn a_service_with_a_corrupt_log_names_it_and_exits_with_70() {
     fs::write(data.path().join("raft/META"), [7; 8192]).expect("the file can be written");
     let address = crate::ports::reserve().to_string();
     let output = Command::new(program("counter"))
-        .args(["--node-id", "1", "--address", &address, "--members", &format!("1={address}"), "--data"])
+        .args([
+            "--trust-loopback",
+            "--node-id",
+            "1",
+            "--address",
+            &address,
+            "--members",
+            &format!("1={address}"),
+            "--data",
+        ])
         .arg(data.path())
         .env("RUST_LOG", "another_crate=debug")
         .output()

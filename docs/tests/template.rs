@@ -77,7 +77,12 @@ fn no_client_bypasses_the_checks_or_names_another_user() {
     assert_has(&write(&nodes, ADA, "1", CONFIRM), &["422 "]);
     assert_has(&write(&nodes, ADA, "2", &HOLD.replace("A1", "")), &["400 ", "1 to 16 bytes"]);
     assert_has(&query(&nodes, ADA, &SEAT.replace("A1", "")), &["400 ", "1 to 16 bytes"]);
-    assert_has(&query(&nodes, ADA, r#"{"type":"mine","after":"?"}"#), &["400 ", "cursor"]);
+    for after in ["?", "null"] {
+        assert_has(
+            &query(&nodes, ADA, &format!(r#"{{"type":"mine","after":"{after}"}}"#)),
+            &["400 ", "cursor"],
+        );
+    }
     assert_eq!(write(&nodes, BOB, "1", CONFIRM), r#"200 {"type":"not_held"}"#);
     assert_eq!(query(&nodes, BOB, SEAT), r#"200 {"type":"taken"}"#);
 

@@ -24,7 +24,7 @@ fn a_sharded_service_checks_its_configuration_without_starting() {
     let directory = tempfile::tempdir().unwrap();
     let check = |flag: &str| {
         let mut command = std::process::Command::new(program("shards"));
-        command.args(["--check-config", "--node-id=1", "--join", "--data=d", flag]);
+        command.args(["--check-config", "--node-id=1", "--join", "--trust-loopback", "--data=d", flag]);
         command.current_dir(&directory).output().unwrap().status.code()
     };
     assert_eq!(["--cluster-id=2", "--trace=t", "--witness"].map(check), [Some(0), Some(1), Some(1)]);
@@ -121,7 +121,15 @@ fn a_service_checks_its_configuration_without_starting() {
     let directory = tempfile::tempdir().unwrap();
     let check = |address: &str| {
         let mut command = std::process::Command::new(program("counter"));
-        command.args(["--check-config", "--node-id=1", "--join", "--data=d", "--address", address]);
+        command.args([
+            "--check-config",
+            "--node-id=1",
+            "--join",
+            "--trust-loopback",
+            "--data=d",
+            "--address",
+            address,
+        ]);
         command.current_dir(&directory).output().unwrap().status.code()
     };
     assert_eq!(["127.0.0.1:0", "0.0.0.0:0"].map(check), [Some(0), Some(1)]);

@@ -59,6 +59,7 @@ fn a_node_without_certificates_listens_only_on_its_own_machine() {
         let mut command = cluster.command(1);
         // The second address is in use, so the node can't start in either case.
         command.args(["--address", "0.0.0.0:0", "--peer-address", &busy, "--insecure", insecure]);
+        command.arg("--trust-loopback");
         // Otherwise, the end of standard input could stop the node before it tries to listen.
         command.env_remove(raft_net_http::run::EXIT_WITH_PARENT);
         let output = command.stdin(Stdio::null()).output().expect("the program exits");

@@ -67,7 +67,9 @@ impl Place {
     fn check(&self, restore: &str) -> Result<String, String> {
         let mut check = Command::new(PROGRAM);
         check.args(["check-config", "--node-id=1", "--members=1=127.0.0.1:1", "--backup-to", &self.to]);
-        check.args(["--join=false", "--restore", restore, "--data"]).arg(self.files.with_extension("data"));
+        check
+            .args(["--trust-loopback", "--join=false", "--restore", restore, "--data"])
+            .arg(self.files.with_extension("data"));
         let output = check.envs(self.variables.clone()).output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         if output.status.success() { Ok(text) } else { Err(text) }

@@ -98,7 +98,8 @@ fn health_names_the_steps_for_a_former_volume_that_costs_the_quorum() {
 fn the_leader_of_another_cluster_does_not_count_as_added() {
     let (cluster, mut other) = (Cluster::started(PROGRAM, 1), Cluster::new(PROGRAM, 2));
     let (address, data) = (other.address(2), other.data(2).display().to_string());
-    let alone = r#"exec "$0" serve --join=false --node-id 2 --data "$1" --address "$2" --members "2=$2""#;
+    let alone =
+        r#"exec "$0" serve --insecure --join=false --node-id 2 --data "$1" --address "$2" --members "2=$2""#;
     other.under.insert(2, ["sh", "-c", alone, PROGRAM, &data, &address].map(String::from).into());
     other.start(2);
     (0..20).for_each(|_| write(&other, 2));

@@ -17,7 +17,7 @@ fn with_settings(subcommand: &str, cluster: &Cluster) -> Command {
     command
         .args([subcommand, "--join=false", "--node-id=1", "--address", &cluster.address(1), "--data"])
         .arg(cluster.data(1));
-    command.arg(format!("--members=1={}", cluster.address(1)));
+    command.arg(format!("--members=1={}", cluster.address(1))).arg("--trust-loopback");
     command
 }
 
@@ -73,7 +73,9 @@ fn check_config_refuses_with_the_words_of_serve() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let tokens = format!("--tokens={}", file.path().display());
     for flag in ["--address=0.0.0.0:0", "--cluster-id=2", &tokens] {
-        let [check, serve] = ["check-config", "serve"].map(|it| run(with_settings(it, &cluster).arg(flag)));
+        let trust = format!("--trust-loopback={}", flag != tokens);
+        let [check, serve] =
+            ["check-config", "serve"].map(|it| run(with_settings(it, &cluster).args([flag, &trust])));
         let (_, cause) = check.1.lines().last().unwrap().split_once(": ").unwrap();
         assert!(check.0 == Some(1) && serve.0 == Some(1) && serve.1.contains(cause), "{check:?} {serve:?}");
     }

@@ -81,7 +81,7 @@ fn a_backup_during_writes_and_moves_restores_onto_another_layout() {
     for data in [new.data(1), directory.path().join("empty")] {
         let mut check = std::process::Command::new(PROGRAM);
         check.args("check-config --node-id 1 --cluster-id 2 --members 1=127.0.0.1:1 --restore".split(' '));
-        let checked = check.arg(&file).arg("--data").arg(data).output().unwrap();
+        let checked = check.arg(&file).args(["--trust-loopback", "--data"]).arg(data).output().unwrap();
         assert!(checked.status.success(), "{checked:?}");
     }
     let mut one_group = Cluster::new(PROGRAM, 1);

@@ -32,6 +32,8 @@ pub(crate) mod tag {
     pub(crate) const IDLE_TIME: u32 = 28;
     pub(crate) const MISMATCH: u32 = 30;
     pub(crate) const ALLOWS_SWITCH: u32 = 32;
+    pub(crate) const LEADER_BUILD: u32 = 34;
+    pub(crate) const FIELD_DIGEST: u32 = 36;
 }
 
 /// A value that [`Extensions`] can hold.

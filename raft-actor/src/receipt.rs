@@ -44,6 +44,11 @@ pub(crate) struct Recorder {
     executable: [u8; 4],
 }
 
+/// A leader names its build to a node with a [`Mismatch`].
+impl Tagged for Recorder {
+    const TAG: u32 = tag::LEADER_BUILD;
+}
+
 /// Each result is the distance back to its entry, and its hash.
 type Receipt = (u8, Recorder, Vec<(u64, [u8; 4])>);
 
@@ -151,8 +156,8 @@ impl Membership {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mismatch {
     pub(crate) entry: LogId,
-    /// The executable that has recorded the result.
-    pub(crate) recorded_by: u32,
+    /// The build that has recorded the result.
+    pub(crate) recorded_by: Option<Recorder>,
 }
 
 #[cfg(test)]

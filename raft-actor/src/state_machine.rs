@@ -29,6 +29,7 @@ pub(crate) mod key_backend;
 mod machine_type;
 pub(crate) mod message_pack;
 pub(crate) mod named_outbox;
+mod own_check;
 pub(crate) mod own_snapshots;
 pub(crate) mod records;
 pub(crate) mod result;
@@ -57,6 +58,7 @@ pub(crate) use machine_type::{CheckSnapshot, MachineType};
 pub(crate) use message_pack::{command_text, fingerprint};
 pub use named_outbox::NamedOutbox;
 pub(crate) use named_outbox::event_key;
+pub(crate) use own_check::OwnCheck;
 pub(crate) use records::{KeyRecords, position_in, position_record};
 pub use records::{RecordChange, Records};
 #[doc(hidden)]

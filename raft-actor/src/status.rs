@@ -166,6 +166,9 @@ pub struct Status {
     /// The index of that switch, while the log has it.
     #[serde(skip)]
     pub(crate) switch: Option<LogIndex>,
+    /// The last index at which another build has begun to record the results, since the node started.
+    #[serde(skip)]
+    pub(crate) build_change: Option<LogIndex>,
     /// Set if a read has taken a second or more within the last minute. Names the slowest one and its time.
     #[serde(default)]
     pub slow_read: Option<String>,
@@ -176,6 +179,19 @@ pub struct Status {
     /// The latest digests of the state since the node started, oldest first. [`Health`] compares them.
     #[serde(default)]
     pub digests: Vec<StateDigest>,
+    /// Set if this follower's state differs from the leader's, so it serves only local reads. Contains the
+    /// index of the comparison.
+    #[serde(default)]
+    pub differs_from_leader: Option<LogIndex>,
+    /// Whether both had the same build then. This is public only for the admin routes.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub differs_within_build: bool,
+    /// Whether a member runs another build, or has done so since the last digest. This is public only for our
+    /// other crates.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub compares_builds: bool,
     /// Set if the latest digest has failed. Contains the reason.
     #[serde(default)]
     pub digest_error: Option<String>,

@@ -79,6 +79,9 @@ pub trait LogStorage: Send + 'static {
     /// starts without a record. The next `write` waits for the call. The record needs no flush, because an
     /// older one is safe. For the same reason, an error must not affect other calls. A storage that wraps
     /// another one should forward the call.
+    ///
+    /// [`LogId::ZERO`] in place of a record means that the cluster has lost entries that this node has
+    /// applied. The next start drops them, so a storage should keep a copy of its log for the operator.
     async fn record_applied(&mut self, last: LogId) {
         let _ = last;
         Method::RecordApplied.is_default();

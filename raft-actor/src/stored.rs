@@ -10,12 +10,10 @@ pub(crate) fn take<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, &'a [u
     Ok(postcard::take_from_bytes(bytes)?)
 }
 
-/// Decodes a value that takes all of `bytes`. Postcard alone ignores the fields that a later format appends.
+/// Decodes a value that takes all of `bytes`. `from_bytes` would ignore the fields that a later format
+/// appends.
 pub(crate) fn decode_exact<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    match postcard::take_from_bytes(bytes) {
-        Ok((value, [])) => Some(value),
-        _ => None,
-    }
+    postcard::from_bytes_exact(bytes).ok()
 }
 
 /// Like [`decode_exact`], with an error that names the value.

@@ -12,8 +12,8 @@ use std::{
 
 use futures_util::future::{join, join_all};
 use raft_actor::{
-    BatchStateMachine, Config, Digest, GroupId, Node, NodeId, Position, SerdeMachine, Sessions, StateMachine,
-    Status,
+    BatchStateMachine, Config, Consistency, Digest, GroupId, Node, NodeId, Position, SerdeMachine, Sessions,
+    StateMachine, Status,
     error::DigestError,
     sessions::SessionCommand,
     status::{Cause, Comparison, Health, StateDigest},
@@ -21,12 +21,13 @@ use raft_actor::{
 use raft_actor_testkit::{
     Cluster,
     release::Release,
+    seeds,
     simulation::{Chance, ENCODABLE, Faults, Operation, SAME_STATE, SNAPSHOTS_WORK, Simulation, Workload},
 };
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::support::{Sum, simulate_on_one_machine};
+use crate::support::{Sum, first_seed, simulate_on_one_machine};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 enum Command {
@@ -121,6 +122,48 @@ fn a_busy_cluster_names_the_odd_replica_until_the_states_are_equal_again() {
             cluster.node(NodeId(1)).write(Command::ClearLocal).await.unwrap();
             write_for(&cluster, 45).await;
             assert!(health(&cluster).await.is_healthy());
+        });
+    }
+}
+
+#[test]
+fn beside_elections_all_reads_agree_with_the_leader_until_the_states_are_equal() {
+    for seed in (first_seed()..).take(seeds(6) as usize) {
+        simulate_on_one_machine(seed, async |runtime| {
+            let mut random = fastrand::Rng::with_seed(seed);
+            let locals = random.choice([&[7, 8, 7], &[8, 7, 7], &[7, 8, 9]]).unwrap();
+            let cluster = Cluster::start(runtime, 3, config(4), machines(locals)).await.unwrap();
+            let stored = async |node: NodeId| cluster.node(node).read(|flags| flags.stored).await.ok();
+            cluster.node(cluster.leader().await).write(Command::StoreLocal).await.unwrap();
+            write_for(&cluster, 45).await;
+            for _ in 0..8 {
+                let leader = cluster.leader().await;
+                if random.bool() {
+                    _ = cluster.node(leader).transfer_leadership(None).await;
+                } else {
+                    (1..=3).for_each(|node| cluster.network().partition(leader, NodeId(node)));
+                    cluster.sleep(Duration::from_millis(random.u64(..3000))).await;
+                    cluster.network().heal();
+                }
+                cluster.sleep(Duration::from_secs(3)).await;
+                let leaders = stored(cluster.leader().await).await.expect("the leader serves");
+                for (id, node) in cluster.nodes() {
+                    let own = node.read_with(Consistency::Local, |flags| flags.stored).await.unwrap();
+                    assert_eq!(
+                        stored(*id).await,
+                        Some(own).filter(|it| *it == leaders),
+                        "seed {seed}, node {id}"
+                    );
+                    node.write(Command::Insert(1)).await.unwrap();
+                }
+            }
+            cluster.node(NodeId(1)).write(Command::ClearLocal).await.unwrap();
+            write_for(&cluster, 45).await;
+            assert_eq!(
+                join_all([1, 2, 3].map(|node| stored(NodeId(node)))).await,
+                [Some(0); 3],
+                "seed {seed}"
+            );
         });
     }
 }

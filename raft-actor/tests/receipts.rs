@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, join3};
 use raft_actor::{
-    BatchStateMachine, LogId, LogIndex, NodeId, SerdeMachine, Sessions, Term,
+    BatchStateMachine, ClusterTime, LogId, LogIndex, NodeId, SerdeMachine, Sessions, Term,
     entry::{Entry, LogWrite, Payload},
     internal::build_id,
     sessions::SessionCommand,
@@ -18,7 +18,7 @@ use raft_actor::{
 use raft_actor_testkit::seeds;
 
 use self::{
-    bank::{Bank, CHANGED, Command, FRAGILE, HARMLESS, MARK, OLD, VERSIONED},
+    bank::{Bank, CHANGED, Command, FRAGILE, HARMLESS, MARK, OLD, QUIET, VERSIONED},
     site::{Form, Site},
 };
 use crate::support::{first_seed, simulate};
@@ -91,9 +91,29 @@ fn a_changed_rule_halts_its_node_until_the_previous_build_returns() {
 }
 
 #[test]
-fn a_halted_node_votes_and_checks_the_entries_after_the_snapshot_of_a_later_leader() {
+fn no_election_clears_a_halt() {
+    in_forms(&FORMS, async |mut site| {
+        let [leader, follower, next] = site.begin::<OLD>().await;
+        site.replica(follower).snapshot().await.unwrap();
+        site.restart::<CHANGED>(follower).await;
+        site.deposit(leader).await;
+        site.wait(1000).await;
+        site.replica(leader).transfer_leadership(Some(NodeId(next))).await.unwrap();
+        site.deposit(next).await;
+        site.wait(5000).await;
+        assert!(site.error(follower).await.contains("halts"));
+        site.crash(next);
+        site.wait(5000).await;
+        assert_eq!(site.deposit(leader).await, 400, "the halted node votes");
+        assert!(site.error(follower).await.contains("halts"));
+    });
+}
+
+#[test]
+fn after_the_snapshot_of_a_third_build_a_node_yields_the_lead_and_checks_later_entries() {
     in_forms(&[Form::Memory, Form::Store], async |mut site| {
         let [leader, follower, next] = site.begin::<OLD>().await;
+        site.restart::<HARMLESS>(next).await;
         site.crash(follower);
         site.deposit(leader).await;
         site.replica(leader).transfer_leadership(Some(NodeId(next))).await.unwrap();
@@ -102,13 +122,48 @@ fn a_halted_node_votes_and_checks_the_entries_after_the_snapshot_of_a_later_lead
         site.start::<CHANGED>(follower).await;
         site.expect_balance(300).await;
 
-        site.deposit(next).await;
+        _ = site.replica(next).transfer_leadership(Some(NodeId(follower))).await;
+        site.wait(3000).await;
+        assert_ne!(site.leader().await, follower);
+        assert_eq!(site.deposit(next).await, 400);
         site.wait(1000).await;
         assert!(site.error(follower).await.contains("halts"));
         assert_eq!(site.local_balance(follower).await, Some(300));
-        site.crash(next);
+    });
+}
+
+#[test]
+fn a_build_that_changes_only_the_state_serves_no_reads_after_a_comparison() {
+    in_forms(&[Form::Memory, Form::Shards], async |mut site| {
+        let [leader, changed, harmless] = site.begin::<OLD>().await;
+        site.replica(changed).snapshot().await.unwrap();
+        site.restart::<QUIET>(changed).await;
+        site.restart::<HARMLESS>(harmless).await;
+        for (deposits, expected) in [(0, Vec::new()), (1, vec![NodeId(changed)])] {
+            join_all((0..deposits).map(|_| site.deposit(leader))).await;
+            site.wait(1000).await;
+            let replicas = [1, 2, 3].map(|node| site.replica(node));
+            join_all(replicas.iter().map(|it| it.digest(ClusterTime(u64::MAX)))).await;
+            site.wait(100).await;
+            let differing = site.statuses().await.into_iter().filter(|it| it.differs_from_leader.is_some());
+            assert_eq!(Vec::from_iter(differing.map(|it| it.id)), expected);
+        }
+        let balances = join_all([leader, changed, harmless].map(|node| site.balance(node))).await;
+        // With shards, the node asks another replica.
+        assert_eq!(balances, [Some(200), (site.form == Form::Shards).then_some(200), Some(200)]);
+        assert_eq!((site.local_balance(changed).await, site.deposit(changed).await), (Some(200), 300));
+
+        // The rollback keeps the wrong state, so `raftctl health` must compare once more.
+        site.replica(changed).snapshot().await.unwrap();
+        site.restart::<OLD>(changed).await;
+        site.restart::<OLD>(harmless).await;
         site.wait(3000).await;
-        assert_eq!(site.deposit(leader).await, 500);
+        assert!(site.replica(leader).status().await.compares_builds);
+        let replicas = [1, 2, 3].map(|node| site.replica(node));
+        join_all(replicas.iter().map(|it| it.digest(ClusterTime(u64::MAX)))).await;
+        site.wait(1000).await;
+        assert!(site.replica(changed).status().await.differs_from_leader.is_some());
+        assert!(!site.replica(leader).status().await.compares_builds);
     });
 }
 

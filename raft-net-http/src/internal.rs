@@ -14,6 +14,7 @@ pub use crate::{
     backups::{fetch::backup_files, init::InitSettings},
     common::{
         body_hash::BodyHash,
+        current_request::{CurrentRequest, KeyOwner, RequestKey, WriteEffect},
         failure::Refusal,
         head::{get_or_head, head_of_stream},
     },
@@ -29,7 +30,6 @@ pub use crate::{
             open::mount_apart,
             origin::is_same_origin,
             public::PublicPaths,
-            request_key::{KeyOwner, RequestKey},
         },
         resources::{ResourceLevels, Resources},
     },

@@ -114,6 +114,8 @@ pub struct Settings {
     pub tls: Option<Tls>,
     /// The tokens of callers without a certificate, if there are any.
     pub tokens: Option<Tokens>,
+    /// Whether no proxy forwards `/raft/`, so that callers on this machine need no credentials.
+    pub trust_loopback: bool,
     /// Whether other machines may connect without TLS.
     pub insecure: bool,
     /// The number of threads for HTTP requests.
@@ -396,7 +398,9 @@ impl Settings {
     /// Returns the addresses, and who may use them.
     fn addresses_to_listen_on(&self) -> Listen {
         let mut listen = Listen::on(&self.address).with_guard(self.guard());
-        listen.is_trial = self.is_trial();
+        if self.trust_loopback || self.is_trial() {
+            listen = listen.trust_loopback();
+        }
         listen = self.tls.iter().cloned().fold(listen, Listen::with_tls);
         listen = self.peer_address.iter().fold(listen, Listen::with_peer_address);
         if self.insecure { listen.insecure() } else { listen }

@@ -218,7 +218,7 @@ async fn a_wrong_request_changes_nothing_and_the_answer_says_why() {
         ("", add, "415", "content_type", "use --json"),
         (JSON, r#"{"Remove":"one"}"#, "400", "invalid", "unknown variant `Remove`"),
         (JSON, r#"{"Add":"one"} {}"#, "400", "invalid", "trailing characters"),
-        ("content-type: application/postcard\r\n", "\u{1}\u{1}", "400", "invalid", "1 bytes too many"),
+        ("content-type: application/postcard\r\n", "\u{1}\u{1}", "400", "invalid", "unexpected bytes follow"),
         (JSON, &large, "413", "too_large", "`body_bytes_max`"),
         (&session(""), add, "400", "invalid", "both headers, raft-session and raft-sequence"),
         (&session("raft-sequence: x\r\n"), add, "400", "invalid", "raft-sequence is not valid"),

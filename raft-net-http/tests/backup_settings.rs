@@ -56,7 +56,8 @@ fn an_invalid_value_is_refused_with_its_cause() {
 fn the_check_refuses_a_file_in_the_place_of_the_log_archive() {
     let directory = tempfile::tempdir().unwrap();
     let check = |log_archive| {
-        let flags = [("backup_to", directory.path().to_str().unwrap()), ("log_archive", log_archive)];
+        let backup_to = directory.path().to_str().unwrap();
+        let flags = [("backup_to", backup_to), ("log_archive", log_archive), ("trust_loopback", "true")];
         load(SMALLEST, &[], &flags).unwrap().check().map_err(|error| error.to_string())
     };
     assert_eq!(check("true"), Ok(()));

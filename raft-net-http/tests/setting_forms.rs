@@ -160,7 +160,8 @@ fn the_check_finds_what_would_stop_the_start_and_creates_nothing() {
     let data = path("new/data");
     let check = |flags: &[(&str, &str)]| {
         // Only a node that creates its cluster uses `restore` and `priorities` when it starts.
-        let environment = [("RAFT_DATA", data.as_str()), ("RAFT_JOIN", "false")];
+        let environment =
+            [("RAFT_DATA", data.as_str()), ("RAFT_JOIN", "false"), ("RAFT_TRUST_LOOPBACK", "1")];
         load(SMALLEST, &environment, flags).unwrap().check().map_err(|error| error.to_string())
     };
     for (name, value, problem) in [
@@ -191,7 +192,7 @@ fn the_check_refuses_tokens_on_a_port_that_also_serves_the_nodes() {
     let paths = [("tokens", tokens.path().to_str().unwrap()), ("data", data.path().to_str().unwrap())];
     let check = |flag| load(SMALLEST, &[], &[paths[0], paths[1], flag]).unwrap().check();
     let error = check(("insecure", "false")).unwrap_err().to_string();
-    assert!(["tokens: ", "`certs`", "`peer_address`"].iter().all(|it| error.contains(it)), "{error}");
+    assert!(["trust_loopback: ", "`certs`", "`peer_address`"].iter().all(|it| error.contains(it)), "{error}");
     assert_eq!([("peer_address", "127.0.0.1:7101"), ("insecure", "true")].map(check), [Ok(()), Ok(())]);
 }
 

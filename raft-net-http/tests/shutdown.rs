@@ -68,7 +68,9 @@ async fn run_connects_nodes_on_a_plain_tokio_runtime() {
         let node = builder.transport(HttpTransport::new(CLUSTER, id)).start().await.unwrap();
         let endpoint = Endpoint::new(CLUSTER, id, node.inbox());
         nodes.push(node.clone());
-        tokio::spawn(async move { run(&node, &endpoint, address, |_| {}).await });
+        tokio::spawn(async move {
+            run(&node, &endpoint, raft_net_http::Listen::on(address).trust_loopback(), |_| {}).await
+        });
     }
     for node in &nodes {
         let written = async { while node.write(1).await.is_err() {} };

@@ -7,6 +7,7 @@ pub(crate) mod frame;
 pub(crate) mod frame_index;
 pub(crate) mod hard_state;
 pub(crate) mod live_files;
+mod lost;
 pub(crate) mod options;
 pub(crate) mod preallocation;
 pub(crate) mod read;

@@ -16,6 +16,8 @@ mod entries;
 mod error;
 mod export;
 mod file;
+#[cfg(test)]
+mod format_tests;
 mod health;
 mod index;
 #[cfg(all(test, feature = "testkit"))]

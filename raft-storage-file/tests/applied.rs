@@ -1,12 +1,13 @@
 //! The record of the last applied entry, with both kinds of log.
 
-use std::{io::ErrorKind, path::PathBuf, sync::Arc};
+use std::{io::ErrorKind, path::PathBuf, process::Command, sync::Arc};
 
 use raft_actor::{
+    entry::{Entry, LogWrite, Payload},
     storage::{GroupStorage, LogStorage},
-    types::{GroupId, LogId, LogIndex, Term},
+    types::{GroupId, HardState, LogId, LogIndex, Term},
 };
-use raft_storage_file::{SharedGroupStorage, disk::Disk, simulated_disk::SimulatedDisk};
+use raft_storage_file::{FileLog, SharedGroupStorage, disk::Disk, simulated_disk::SimulatedDisk};
 
 use crate::support::{self, FOLDER, IDENTITY, block_on, options, vote};
 
@@ -108,5 +109,48 @@ fn the_handover_survives_later_records_and_counts_as_missing_if_it_is_damaged() 
             assert_eq!(handover(), b"");
             disk.open(&path).unwrap().write_at(offset, &[*byte]).unwrap();
         }
+    }
+}
+
+#[test]
+fn a_log_that_loses_its_record_keeps_a_copy_and_warns_until_that_is_deleted() {
+    for is_shared in [false, true] {
+        let data = tempfile::tempdir().unwrap();
+        let start = || {
+            let mut log: Box<dyn LogStorage> = match is_shared {
+                true => {
+                    SharedGroupStorage::new(data.path(), IDENTITY)
+                        .with_options(options())
+                        .open(GroupId(1))
+                        .unwrap()
+                        .log
+                }
+                false => Box::new(FileLog::open_with(data.path().join("raft"), IDENTITY, options()).unwrap()),
+            };
+            block_on(log.recover()).unwrap();
+            let scrubber = log.scrubber().unwrap();
+            (log, scrubber)
+        };
+        let (mut log, mut scrubber) = start();
+        block_on(log.record_applied(LogId::ZERO));
+        let entry = Entry::new(LogId::new(Term(2), LogIndex(1)), Payload::Command(b"\xab\xcd"[..].into()));
+        let (id, entries) = (entry.id, vec![entry].into());
+        let hard_state = Some(HardState { term: Term(2), ..HardState::default() });
+        block_on(log.write(&[LogWrite { hard_state, entries, ..LogWrite::default() }])).unwrap();
+        assert_eq!(scrubber.check(0).unwrap().warning, None);
+        block_on(log.record_applied(id));
+        block_on(log.record_applied(LogId::ZERO));
+        drop((log, scrubber));
+
+        let (mut log, mut scrubber) = start();
+        assert_eq!(block_on(log.last_applied()), LogId::ZERO);
+        block_on(log.write(&[LogWrite { truncate_from: Some(id.index), ..LogWrite::default() }])).unwrap();
+        let copy = data.path().join(if is_shared { "wal/lost-1" } else { "raft/lost-1" });
+        let warning = scrubber.check(0).unwrap().warning.unwrap();
+        assert!(warning.contains(&format!("`raft-storage dump {}`", copy.display())), "{warning}");
+        let dump = Command::new(env!("CARGO_BIN_EXE_raft-storage")).arg("dump").arg(&copy).output().unwrap();
+        assert!(String::from_utf8_lossy(&dump.stdout).contains("1@2 command abcd"), "{dump:?}");
+        std::fs::remove_dir_all(copy).unwrap();
+        assert_eq!(scrubber.check(0).unwrap().warning, None);
     }
 }

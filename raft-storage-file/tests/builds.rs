@@ -6,7 +6,7 @@ mod users;
 
 use std::fmt::{Debug, Display};
 
-use raft_actor::{Config, NodeId, internal::Corrected};
+use raft_actor::{Config, MembershipChange, NodeId, internal::Corrected};
 
 use self::{
     site::{Site, correction, on_site},
@@ -181,7 +181,7 @@ fn an_undecodable_row_fails_only_its_requests_and_a_correction_replaces_it_with_
 }
 
 #[test]
-fn a_row_that_no_node_can_decode_allows_a_transfer_and_moves_no_leadership() {
+fn a_row_that_no_node_can_decode_allows_a_transfer_and_a_promotion_and_moves_no_leadership() {
     on_site(11, Config::default(), async |site| {
         let users = vec![(1, "ada".to_owned())];
         site.servers[&1].register(Register { users, fee: Some(1000), padding: 0 }).await.unwrap();
@@ -192,6 +192,12 @@ fn a_row_that_no_node_can_decode_allows_a_transfer_and_moves_no_leadership() {
         let term = site.status(successor).await.term;
         site.wait(10_000).await;
         assert_eq!((site.leader().await, site.status(successor).await.term), (successor, term));
+
+        let (leader, other) = (site.servers[&successor].any(), NodeId(successor % 3 + 1));
+        leader.change_membership(MembershipChange::new().demote(other)).await.unwrap();
+        leader.promote_when_ready(other).await.unwrap();
+        site.wait(1000).await;
+        assert!(leader.membership().await.is_voter(other));
     });
 }
 

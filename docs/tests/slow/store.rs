@@ -87,6 +87,7 @@ mod as_root {
             ("members", &members),
             ("join", "false"),
             ("trailing_entries", "0"),
+            ("trust_loopback", "true"),
             ("request_timeout_ms", "15000"),
             ("data", data.to_str().unwrap()),
         ];

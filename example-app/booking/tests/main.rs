@@ -99,9 +99,8 @@ fn a_booking_and_its_key_survive_the_loss_of_the_leader() {
     assert_eq!(page["items"], json!([first]));
     let next = format!("/me/bookings?limit=1&after={}", page["next"].as_str().unwrap());
     assert_eq!(read(survivor, "ada", &next).1, json!({"items": [paid], "next": null}));
-    for path in ["/me/bookings", &next] {
-        assert_eq!(read(survivor, "bob", path).1, json!({"items": [], "next": null}));
-    }
+    assert_eq!(read(survivor, "bob", "/me/bookings").1, json!({"items": [], "next": null}));
+    assert_eq!(read(survivor, "bob", &next).0, 400);
 }
 
 #[test]

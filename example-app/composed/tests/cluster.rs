@@ -34,6 +34,7 @@ impl Cluster {
         let mut command = Command::new(env!("CARGO_BIN_EXE_composed"));
         command
             .env("RAFT_NODE_ID", node.to_string())
+            .env("RAFT_TRUST_LOOPBACK", "true")
             .env("RAFT_DATA", self.processes.data(node))
             .env("RAFT_ADDRESS", self.processes.address(node))
             .env("RAFT_MEMBERS", members.join(","))

@@ -209,9 +209,6 @@ pub(super) fn read_bytes(reader: &mut impl Read) -> io::Result<Vec<u8>> {
 }
 
 pub(super) fn decode_record<T: DeserializeOwned>(record: &[u8]) -> io::Result<T> {
-    match postcard::take_from_bytes(record) {
-        Ok((value, [])) => Ok(value),
-        Ok(_) => Err(unknown_format("has a record with more fields")),
-        Err(error) => Err(unknown_format(&format!("has a record that cannot be decoded ({error})"))),
-    }
+    postcard::from_bytes_exact(record)
+        .map_err(|error| unknown_format(&format!("has a record that cannot be decoded ({error})")))
 }

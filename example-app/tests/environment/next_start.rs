@@ -72,6 +72,7 @@ fn the_notices_follow_the_settings_file() {
     command.args([
         "serve",
         "--node-id=1",
+        "--trust-loopback",
         "--address",
         &cluster.address(1),
         "--members",

@@ -16,7 +16,8 @@ fn success_is_0_a_rejection_1_and_a_corrupt_file_70() {
     let address = cluster.address(1);
     assert_eq!(code("--help"), Some(0));
     assert_eq!(code("--unknown"), Some(1));
-    assert_eq!(code(&format!("check-config --node-id 1 --data d --members 1={address}")), Some(0));
+    let check = format!("check-config --node-id 1 --data d --members 1={address}");
+    assert_eq!([code(&format!("{check} --trust-loopback")), code(&check)], [Some(0), Some(1)]);
     assert_eq!(code("check-config --node-id 0"), Some(1));
     assert_eq!(code("serve --node-id 0"), Some(1));
     assert_eq!(code(&format!("get missing --node {address}")), Some(0));

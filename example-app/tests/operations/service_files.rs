@@ -57,7 +57,7 @@ fn the_node_of_the_unit_survives_a_reload_and_a_refused_start_is_restarted() {
     let (file, address) = (nodes.path("node.toml"), nodes.address(1));
     let config =
         format!("node_id = 1\naddress = {address:?}\nmembers = \"1={address}\"\ndata = {:?}", nodes.data(1));
-    fs::write(&file, config).unwrap();
+    fs::write(&file, config + "\ntrust_loopback = true").unwrap();
     let exec_start = || {
         let line =
             values("ExecStart=").next().unwrap().replace("/etc/raft/node.toml", file.to_str().unwrap());

@@ -72,6 +72,7 @@ pub(crate) fn settings_with(data: &Path, more: &[(&str, &str)]) -> Settings {
         ("members", "1=127.0.0.1:26801"),
         ("data", &data),
         ("join", "false"),
+        ("trust_loopback", "true"),
         ("request_timeout_ms", "60000"),
     ];
     let flags =

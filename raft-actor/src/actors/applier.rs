@@ -65,8 +65,8 @@ use crate::{
         on_worker, sleep,
     },
     state_machine::{
-        Allowance, DeadlineMeter, Records, SharedMonitor, StateMachineError, guarded, position_record,
-        take_failed_outside,
+        Allowance, DeadlineMeter, OwnCheck, Records, SharedMonitor, StateMachineError, guarded,
+        position_record, take_failed_outside,
     },
     storage::{SnapshotStorage, StorageError},
     types::{ClusterTime, LogId, LogIndex, Time},
@@ -738,10 +738,11 @@ impl Machine {
         }
         let machine_type = self.state_machine.machine_type();
         let has_state = with_state || !(self.is_durable || machine_type.is_witness);
-        let view: SnapshotView = match guarded(|| self.state_machine.snapshot()) {
+        let own = OwnCheck::default();
+        let view: SnapshotView = match own.offer(|| guarded(|| self.state_machine.snapshot())) {
             Err(reason) => return failed(format!("cannot take the snapshot: {reason}")),
             Ok(None) => return Err(SnapshotError::Unsupported),
-            Ok(Some(view)) if has_state => with_read_back(view, machine_type.check_snapshot),
+            Ok(Some(view)) if has_state => with_read_back(view, machine_type.check_snapshot, own),
             Ok(Some(_)) => Box::new(|_| Ok(())),
         };
         let (membership_log_id, membership) = self.membership.clone();
@@ -792,7 +793,9 @@ impl Machine {
     fn return_to(&mut self, previous: Result<Option<SnapshotView>, String>) -> Result<(), StateMachineError> {
         let view = previous?.ok_or("the state machine does not support snapshots")?;
         let mut bytes = Vec::new();
-        with_read_back(view, self.state_machine.machine_type().check_snapshot)(&mut bytes)?;
+        with_read_back(view, self.state_machine.machine_type().check_snapshot, OwnCheck::default())(
+            &mut bytes,
+        )?;
         self.state_machine.restore(&Records::new(), &mut bytes.as_slice())
     }
 }

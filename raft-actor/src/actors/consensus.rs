@@ -10,6 +10,7 @@
 mod apply_failures;
 mod clients;
 mod database;
+mod divergence;
 mod effects;
 mod housekeeping;
 pub(crate) mod peers;
@@ -30,9 +31,9 @@ use tokio::sync::oneshot;
 
 pub(crate) use self::housekeeping::TurnSignals;
 use self::{
-    apply_failures::LastFailure, clients::Clients, database::Database, housekeeping::Turns, peers::Peers,
-    reports::Reports, restart::Restart, shutdown::Shutdown, snapshot_limits::SnapshotShare,
-    unusable::UnusableData,
+    apply_failures::LastFailure, clients::Clients, database::Database, divergence::Divergence,
+    housekeeping::Turns, peers::Peers, reports::Reports, restart::Restart, shutdown::Shutdown,
+    snapshot_limits::SnapshotShare, unusable::UnusableData,
 };
 use super::messages::{ConnectionChange, ToApplier, ToConsensus, ToElectionTimer, ToLogStore, ToSnapshotter};
 use crate::{
@@ -68,6 +69,7 @@ pub(crate) struct Consensus {
     turns: Turns,
     unusable: UnusableData,
     database: Database,
+    divergence: Divergence,
     last_failure: Option<LastFailure>,
     /// When a request has last failed in a run, and how.
     failed_request: Option<(Time, String)>,
@@ -131,6 +133,7 @@ impl Consensus {
             snapshot_share: None,
             unusable: UnusableData::default(),
             database: Database::default(),
+            divergence: Divergence::default(),
             last_failure: None,
             failed_request: None,
             founding: None,
@@ -262,7 +265,7 @@ impl Consensus {
             ToConsensus::LogUnreadable { reader, index, reason } => self.unreadable(reader, index, &reason),
             ToConsensus::NoSpaceForSnapshot { received, reason } => self.no_space_for(received, reason, now),
             ToConsensus::SnapshotSlot(slot) => self.begin_waiting_snapshot(Some(slot), now),
-            ToConsensus::Digested(result, took) => self.digest_ended(result, took, now),
+            ToConsensus::Digested(result, sums, took) => self.digest_ended(result, sums, took, now),
             ToConsensus::Deferred(job) => self.job_deferred(job, now),
             ToConsensus::Paused => self.applier_paused(),
             ToConsensus::Resumed => self.applier_resumed(),
@@ -290,6 +293,8 @@ impl Consensus {
                 self.peers.connection_opened(peer, address, disk, &self.raft);
                 self.reports.events.publish(now, EventKind::PeerConnected { peer });
                 self.clients.peer_connected(peer);
+                // The broken connection may have lost a digest.
+                self.divergence.term.take_if(|_| self.raft.leader() == Some(peer));
             }
             ConnectionChange::Broken => self.collect_input(Input::PeerDisconnected { peer }, now),
             ConnectionChange::Refused => self.inputs.push(Input::PeerExited { peer }),
@@ -548,6 +553,7 @@ impl Consensus {
         }
         self.inputs.extend(self.unusable.follow_impairment());
         self.check_housekeeping(now);
+        self.check_divergence();
         self.clients.retry(&self.raft, &mut self.inputs);
         self.peers.announce_to_silent(&self.raft, self.config.election_timeout_max, now);
         self.clients.screening.request_builds(&self.raft, &mut self.peers, now);
@@ -605,6 +611,9 @@ impl Consensus {
             store_problem: self.clients.runs.problem.clone().filter(|_| self.raft.role() == Role::Leader),
             storage_warning: self.reports.storage.text(),
             digests: self.reports.digests.recent.clone(),
+            differs_from_leader: self.difference().map(|it| it.last.index),
+            differs_within_build: self.difference().is_some_and(|it| it.is_same_build),
+            compares_builds: self.compares_builds(),
             ..status
         }
     }

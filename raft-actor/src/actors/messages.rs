@@ -29,9 +29,9 @@ use crate::{
     meters::Meters,
     receipt::{EntryResult, Mismatch},
     runtime::{Slot, Slots, Watch, mailbox::Addr},
-    state_machine::DatabaseMonitor,
     state_machine::SharedMonitor,
     state_machine::execution::{RunOrder, RunResult},
+    state_machine::{DatabaseMonitor, digest::FieldSums},
     status::{StateDigest, Status, missing::MissingMethods},
     storage::{Erasure, Findings, StorageError},
     types::{ClusterTime, LogId, LogIndex, NodeId, SenderIdentity, Term, Time},
@@ -182,7 +182,7 @@ pub(crate) enum ToConsensus {
     /// The other groups of the process leave room for the snapshot that waits.
     SnapshotSlot(Slot),
     /// The result of a `Job::Digest`, and how long it took.
-    Digested(Result<StateDigest, DigestError>, Duration),
+    Digested(Result<StateDigest, DigestError>, Option<FieldSums>, Duration),
     /// See [`IfLarge`].
     Deferred(Job),
     Paused,
@@ -349,8 +349,9 @@ pub(crate) enum Job {
     },
     /// Return a view of the current state. Nothing is stored. The view keeps the `Arc` until it is written.
     Backup(oneshot::Sender<Result<(SnapshotMeta, SnapshotView), SnapshotError>>, Arc<()>),
-    /// Compute a digest of the current state, also for these clients. Report `Digested`.
-    Digest(Vec<DigestReply>),
+    /// Compute a digest of the current state, also for these clients. Report `Digested`. The flag asks for
+    /// the sums that other builds can compare.
+    Digest(Vec<DigestReply>, bool),
 }
 
 impl Job {

@@ -13,6 +13,7 @@ impl From<DeserializerError<UnexpectedEnd, Infallible>> for PostcardError {
     fn from(error: DeserializerError<UnexpectedEnd, Infallible>) -> PostcardError {
         PostcardError(match error {
             DeserializerError::Decode(DecodeError::Pop(_)) => "the bytes end before the value does",
+            DeserializerError::TrailingBytes => "unexpected bytes follow the value",
             DeserializerError::UnsupportedDeserAny
             | DeserializerError::UnsupportedDeserIdent
             | DeserializerError::UnsupportedDeserIgnoredAny => "the type needs an encoding that stores names",

@@ -192,6 +192,7 @@ impl Execution<'_, '_> {
         let not_run = |error| (Verdict::NotRun, &[][..], error);
         Ok(match undone {
             Undone::Conflict(cause) => rejected(CONFLICTED, conflict(&cause, is_recorded)),
+            Undone::Invalid(cause) => rejected(SKIPPED, failed(&cause, is_recorded)),
             Undone::TooLarge(cause) => {
                 tracing::warn!(index = %at.id.index, "a command has changed nothing: {cause}");
                 rejected(SKIPPED, failed(&cause, is_recorded))

@@ -155,6 +155,13 @@ pub trait BatchStateMachine: Sized + Send + 'static {
         None::<fn(&Self::Output) -> bool>
     }
 
+    /// Returns whether a command with this output has changed nothing. Only a store knows that. This is
+    /// public only for `raft-service`.
+    #[doc(hidden)]
+    fn is_undone(_: &Self::Output) -> Option<bool> {
+        None
+    }
+
     /// See [`StateMachine::is_retryable`]. A state machine that wraps another one must forward it.
     fn is_retryable(output: &Self::Output) -> bool {
         let _ = output;

@@ -1,6 +1,7 @@
 //! The digest with which replicas compare their states.
 
 mod executable;
+mod fields;
 mod hasher;
 mod request;
 
@@ -9,10 +10,13 @@ use std::{any::type_name, fmt, io};
 use crc_fast::CrcAlgorithm;
 use serde::Serialize;
 
-pub(crate) use self::executable::executable_id;
 use self::hasher::hash_of;
 pub(super) use self::hasher::{hash_of_bytes, mix};
 pub use self::request::{request_fingerprint, request_hash};
+pub(crate) use self::{
+    executable::executable_id,
+    fields::{FieldSums, wanting_fields, wants_fields},
+};
 use super::StateMachineError;
 use crate::status::DigestValue;
 
@@ -36,7 +40,10 @@ const HASH_VERSION: u64 = 1 << 32;
 /// assert_eq!(digest([("a", 1), ("b", 2)]), digest([("b", 2), ("a", 1)]));
 /// assert_ne!(digest([("a", 1), ("b", 2)]), digest([("a", 2), ("b", 1)]));
 /// ```
-pub struct Digest(Box<dyn FnOnce() -> Result<DigestValue, StateMachineError> + Send>);
+pub struct Digest(Box<dyn FnOnce() -> Result<Computed, StateMachineError> + Send>);
+
+/// The sums let a node compare its state with that of another build.
+pub(crate) type Computed = (DigestValue, Option<FieldSums>);
 
 impl Digest {
     /// Hashes a value immediately.
@@ -45,14 +52,20 @@ impl Digest {
     /// name ends with `Vec` or `Vector`. That of any other collection does not. If your `Serialize` clones
     /// the items of a set into a list, sort them. The digest does not see fields with `#[serde(skip)]`.
     pub fn of<T: Serialize + ?Sized>(state: &T) -> Digest {
+        Digest::of_state(state, false)
+    }
+
+    /// Only a whole state has fields that another build can compare. An application may hash any part.
+    pub(super) fn of_state<T: Serialize + ?Sized>(state: &T, with_fields: bool) -> Digest {
         let (schema, hash) = (build_of::<T>(), hash_of(state));
-        Digest(Box::new(move || Ok(DigestValue { schema, hash: hash? })))
+        let sums: Option<FieldSums> = with_fields.then(|| FieldSums::of(state)).flatten();
+        Digest(Box::new(move || Ok((DigestValue { schema, hash: hash? }, sums))))
     }
 
     /// Calls `digest` on another thread, while the node applies further commands. Use this for a large state
     /// that is cheap to clone: `Digest::later(move || Digest::of(&copy))`.
     pub fn later(digest: impl FnOnce() -> Digest + Send + 'static) -> Digest {
-        Digest(Box::new(move || digest().compute()))
+        Digest(Box::new(move || digest().compute_all()))
     }
 
     /// Hashes the bytes that `write` produces on another thread, for example the rows of a read transaction.
@@ -64,7 +77,7 @@ impl Digest {
         Digest(Box::new(move || {
             let mut checksum = crc_fast::Digest::new(CrcAlgorithm::Crc64Nvme);
             write(&mut checksum)?;
-            Ok(DigestValue { schema: build_of::<F>(), hash: checksum.finalize() })
+            Ok((DigestValue { schema: build_of::<F>(), hash: checksum.finalize() }, None))
         }))
     }
 
@@ -73,15 +86,25 @@ impl Digest {
     /// digest, as it does with a new field. Releases of this crate that hash differently are not compared.
     pub fn with_schema(self, schema: u32) -> Digest {
         let schema = HASH_VERSION | u64::from(schema);
-        Digest(Box::new(move || Ok(DigestValue { schema, ..self.compute()? })))
+        Digest(Box::new(move || Ok((DigestValue { schema, ..self.compute()? }, None))))
     }
 
     /// Adds the digests of further parts of the state. The result has the schema of the last one.
     pub(crate) fn and(self, parts: Vec<Digest>) -> Digest {
         Digest(Box::new(move || {
-            parts.into_iter().try_fold(self.compute()?, |whole, part| {
-                part.compute().map(|part| DigestValue { hash: mix(whole.hash, part.hash), ..part })
-            })
+            let (mut whole, mut all): Computed = (self.compute()?, None);
+            for (position, part) in (0..).zip(parts) {
+                let (part, sums) = part.compute_all()?;
+                whole = DigestValue { hash: mix(whole.hash, part.hash), ..part };
+                // A part without sums would make the others differ.
+                all = sums.zip(if position == 0 { Some(FieldSums::default()) } else { all }).map(
+                    |(sums, mut all)| {
+                        all.add_part(position, sums);
+                        all
+                    },
+                );
+            }
+            Ok((whole, all))
         }))
     }
 
@@ -91,6 +114,10 @@ impl Digest {
     ///
     /// The state can't be serialized, or the function of [`Digest::of_bytes`] has failed.
     pub fn compute(self) -> Result<DigestValue, StateMachineError> {
+        self.compute_all().map(|(value, _)| value)
+    }
+
+    pub(crate) fn compute_all(self) -> Result<Computed, StateMachineError> {
         self.0()
     }
 }

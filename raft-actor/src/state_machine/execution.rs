@@ -169,8 +169,10 @@ pub struct Done {
 
 /// A request without a result and without changes.
 pub enum Undone {
-    /// A duplicate or an existing key. The text is for the client, like the next two.
+    /// A duplicate or an existing key. The text is for the client, like the next three.
     Conflict(String),
+    /// The client has sent a wrong cursor.
+    Invalid(String),
     TooLarge(String),
     /// An index is not ready, or an outbox is full.
     Later(String),
@@ -189,6 +191,7 @@ impl Undone {
         match self {
             Undone::NotYet { version, in_force } => format!("it needs version {version}, and not {in_force}"),
             Undone::Conflict(cause)
+            | Undone::Invalid(cause)
             | Undone::TooLarge(cause)
             | Undone::Later(cause)
             | Undone::Failed(cause)

@@ -189,7 +189,7 @@ impl<S: StateMachine + PartialEq + Serialize + DeserializeOwned> StateMachine fo
     fn snapshot(&self) -> Option<SnapshotView> {
         self.state.snapshot().inspect(|_| own_snapshots::keep_scratch_state(&self.state)).or_else(|| {
             Some(match self.state.clone_for_snapshot() {
-                Some(clone) => Box::new(move |writer| snapshot::write(&clone, writer)),
+                Some(clone) => snapshot::of_clone(clone),
                 None => snapshot::capture(&self.state),
             })
         })
@@ -214,9 +214,10 @@ impl<S: StateMachine + PartialEq + Serialize + DeserializeOwned> StateMachine fo
 
     fn digest(&self) -> Option<Digest> {
         self.state.digest().or_else(|| {
+            let with_fields: bool = super::digest::wants_fields();
             Some(match self.state.clone_for_snapshot() {
-                Some(clone) => Digest::later(move || Digest::of(&clone)),
-                None => Digest::of(&self.state),
+                Some(clone) => Digest::later(move || Digest::of_state(&clone, with_fields)),
+                None => Digest::of_state(&self.state, with_fields),
             })
         })
     }

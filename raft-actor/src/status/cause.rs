@@ -52,7 +52,8 @@ pub enum Cause {
     Partitioned,
     /// The only voter of a group works, but a node of another cluster rejects it.
     Disputed,
-    /// The state differs from that of other replicas. The node still votes and serves clients.
+    /// The state differs from that of other replicas. The node still votes, and serves reads if it agrees
+    /// with the leader.
     Diverged,
 }
 

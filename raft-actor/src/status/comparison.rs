@@ -33,10 +33,10 @@ pub struct StateDigest {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Comparison {
-    /// Set if replicas of the same build have different states.
+    /// Set if replicas have different states.
     pub divergence: Option<Divergence>,
     /// The nodes of each build, if the digests differ between builds. A new field can cause that, so these
-    /// builds are not compared. Otherwise empty.
+    /// builds compare only their common fields. Otherwise empty.
     pub builds: Vec<BTreeSet<NodeId>>,
 }
 
@@ -47,6 +47,7 @@ pub struct Divergence {
     /// The index of the entry. The difference began there or earlier.
     pub index: LogIndex,
     /// The nodes whose state more than half of the compared nodes have. Empty if there is no such state.
+    /// Between builds it is empty, because a majority says nothing about the right rule.
     pub majority: BTreeSet<NodeId>,
     /// The other compared nodes.
     pub odd: BTreeSet<NodeId>,
@@ -80,6 +81,20 @@ impl Comparison {
 }
 
 impl Divergence {
+    /// Describes what followers have found, each at an index. Only they can compare different builds.
+    pub(super) fn from_leader(
+        leader: NodeId,
+        found: impl Iterator<Item = (NodeId, LogIndex)>,
+    ) -> Option<Divergence> {
+        let found: BTreeMap<NodeId, LogIndex> = found.filter(|(node, _)| *node != leader).collect();
+        let index: LogIndex = found.values().copied().max()?;
+        Some(Divergence {
+            index,
+            majority: BTreeSet::new(),
+            odd: found.into_keys().chain([leader]).collect(),
+        })
+    }
+
     /// `states` contains the nodes of each state, the most common one first.
     fn of(index: LogIndex, states: Vec<BTreeSet<NodeId>>) -> Divergence {
         let all: BTreeSet<NodeId> = states.iter().flatten().copied().collect();

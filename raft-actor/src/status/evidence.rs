@@ -80,6 +80,9 @@ pub struct ArchiveStatus {
     /// Whether the newest backup or a later entry is missing.
     #[serde(default)]
     pub has_gap: bool,
+    /// Whether the build has changed since the newest backup, so that a replay can need both builds.
+    #[serde(default)]
+    pub spans_builds: bool,
     /// The entry after which this node continues to archive.
     pub last_entry: LogIndex,
     /// The number of applied entries that this node has not archived yet.

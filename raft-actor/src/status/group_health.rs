@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Comparison, Status,
+    Comparison, Divergence, Status,
     cause::{self, Cause},
     problems::is_mismatch,
 };
@@ -117,8 +117,15 @@ impl GroupHealth {
         }
         group.find_partitioned(all());
         let replicas =
-            all().filter(|it| group.members.contains(it.id) && cause::identity(it, newest).is_none());
-        group.comparison = Comparison::of(&replicas.map(|it| (it.id, it.digests.as_slice())).collect());
+            || all().filter(|it| group.members.contains(it.id) && cause::identity(it, newest).is_none());
+        group.comparison = Comparison::of(&replicas().map(|it| (it.id, it.digests.as_slice())).collect());
+        let between_builds = leader.and_then(|leader| {
+            Divergence::from_leader(
+                leader.id,
+                replicas().filter_map(|it| Some((it.id, it.differs_from_leader?))),
+            )
+        });
+        group.comparison.divergence = group.comparison.divergence.take().or(between_builds);
         for node in group.comparison.divergence.iter().flat_map(|it| &it.odd) {
             group.problems.entry(*node).or_insert(Cause::Diverged);
         }

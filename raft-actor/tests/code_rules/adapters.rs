@@ -40,6 +40,8 @@ const DEFAULTS: &[(&str, &str, &str)] = &[
     ("any_machine::Decoder single_entry::SingleEntry state_machine::MonitoredCommands database::StoredBatch \
       exchange::OneEntry histories::SingleEntry", "correct",
      "only sessions pass a correction, to a `StoreMachine`"),
+    ("M Sessions Shards DurableMachine Observed MonitoredStateMachine", "is_undone",
+     "a service asks the store itself, and no other state machine knows"),
     ("Shards", "change_feed outbox_view named_outbox", "readers ask each shard"),
 
     // Runs.

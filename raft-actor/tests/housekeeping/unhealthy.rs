@@ -51,7 +51,8 @@ fn leadership_stays_until_the_replicas_agree_again() {
         let test = Test::start(simulator, 3, |_| ()).await;
         let leader = test.cluster.node(test.first_leader);
         for (is_flawed, transfers) in [(true, 0), (false, 2)] {
-            test.cluster.node(test.follower(0)).read(move |tally| tally.flaw.set(is_flawed)).await.unwrap();
+            let follower = test.cluster.node(test.follower(0));
+            follower.read_with(Consistency::Local, move |tally| tally.flaw.set(is_flawed)).await.unwrap();
             leader.write(0).await.unwrap();
             let time = leader.status().await.last_log_time.after(SECOND);
             for node in test.cluster.nodes().values() {

@@ -25,6 +25,8 @@ pub(super) const CHANGED: u8 = 2;
 pub(super) const VERSIONED: u8 = 3;
 /// Panics on the poison, and in `fire`.
 pub(super) const FRAGILE: u8 = 4;
+/// In memory, it publishes another event, but has the same outputs.
+pub(super) const QUIET: u8 = 5;
 
 /// The upper half of the id of each deposit, by which a test finds it in the log.
 pub(super) const MARK: u64 = 0x5eed_1d00 << 32;
@@ -120,7 +122,8 @@ impl<const BUILD: u8> StateMachine for Bank<BUILD> {
     type Output = Output<BUILD>;
 
     fn apply(&mut self, at: Position, command: Command) -> Output<BUILD> {
-        self.account.apply(at, command).inspect(|account| _ = self.events.push(at, account.last))
+        let event = |it: Booking| if BUILD == QUIET { Booking { credited: 0, ..it } } else { it };
+        self.account.apply(at, command).inspect(|account| _ = self.events.push(at, event(account.last)))
     }
 
     fn next_deadline(&self) -> Option<ClusterTime> {

@@ -38,7 +38,7 @@ pub(super) struct Site {
     pub(super) machines: Machines,
     pub(super) clients: Arc<Clients>,
     network: Network,
-    form: Form,
+    pub(super) form: Form,
     /// The logs and snapshots, the files of the store, and an own database.
     disks: BTreeMap<u64, (MemoryGroupStorage, SimulatedStorage, Database)>,
     servers: BTreeMap<u64, Arc<dyn Server>>,
@@ -185,6 +185,10 @@ impl Site {
     pub(super) async fn deposit(&self, node: u64) -> u64 {
         let key = self.clients.new_key();
         self.servers[&node].submit(key, Command::Deposit(MARK + key)).await.unwrap().unwrap().balance
+    }
+
+    pub(super) async fn balance(&self, node: u64) -> Option<u64> {
+        Some(self.servers[&node].booking(Consistency::Linearizable).await?.balance)
     }
 
     pub(super) async fn local_balance(&self, node: u64) -> Option<u64> {

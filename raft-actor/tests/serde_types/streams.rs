@@ -4,19 +4,21 @@ use std::{
     cell::Cell,
     collections::{BTreeMap, HashMap},
     io::{self, Read, Write},
+    sync::atomic::{AtomicU64, Ordering},
     thread,
 };
 
 use raft_actor::{
     Config, Encoding::MessagePack, Position, SerdeMachine, Sessions, StateMachine, sessions::SessionCommand,
 };
+use raft_actor_testkit::Cluster;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned};
 
 use super::{
     format::{Holder, Lax, Patch, snapshot_of},
     shapes::{Shape, shapes},
 };
-use crate::support::{TestCluster, simulate};
+use crate::support::{TestCluster, simulate, simulate_on_one_machine};
 
 trait State: Clone + PartialEq + Serialize + DeserializeOwned + Send + 'static {}
 impl<T: Clone + PartialEq + Serialize + DeserializeOwned + Send + 'static> State for T {}
@@ -236,4 +238,56 @@ fn a_node_installs_and_restores_a_large_snapshot_in_one_pass_or_reads_it_again()
             }
         });
     }
+}
+
+static COPIES: AtomicU64 = AtomicU64::new(0);
+
+/// Counts its copies. `PartialEq` misses that a capital letter comes back as a small one.
+#[derive(Clone, Serialize)]
+struct Counted<const CLONES: bool>(String);
+
+impl<const CLONES: bool> PartialEq for Counted<CLONES> {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl<'de, const CLONES: bool> Deserialize<'de> for Counted<CLONES> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        COPIES.fetch_add(1, Ordering::Relaxed);
+        String::deserialize(deserializer).map(|text| Counted(text.to_ascii_lowercase()))
+    }
+}
+
+impl<const CLONES: bool> StateMachine for Counted<CLONES> {
+    type Command = char;
+    type Output = ();
+
+    fn apply(&mut self, _: Position, letter: char) {
+        self.0 += &format!("{letter}{}", padding());
+    }
+
+    fn clone_for_snapshot(&self) -> Option<Self> {
+        CLONES.then(|| self.clone())
+    }
+}
+
+#[test]
+fn a_large_snapshot_decodes_the_state_once_and_still_compares_its_encoding() {
+    fn check<const CLONES: bool>() {
+        simulate_on_one_machine(1, async |runtime| {
+            let machine = || Sessions::new(SerdeMachine::new(Counted::<CLONES>(String::new())));
+            let cluster = Cluster::start(runtime, 1, Config::default(), machine).await.unwrap();
+            let node = cluster.node(cluster.leader().await);
+            node.write(SessionCommand::WithoutSession('a')).await.unwrap();
+            COPIES.store(0, Ordering::Relaxed);
+            node.snapshot().await.unwrap();
+            assert_eq!(COPIES.load(Ordering::Relaxed), 1);
+            node.write(SessionCommand::WithoutSession('A')).await.unwrap();
+            let error = node.snapshot().await.unwrap_err().to_string();
+            assert!(error.contains("would come back as another one"), "{error}");
+        });
+    }
+    check::<false>();
+    check::<true>();
 }

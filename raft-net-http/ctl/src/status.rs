@@ -195,7 +195,11 @@ fn describe_claim(archive: &ArchiveStatus, unsaved: u64, seconds: u64) -> String
         .end_seconds
         .filter(|end| *end >= start)
         .map(|end| format!(" Its times end at {}.", shown_seconds(end)));
-    format!("reaches back to {}, and {rest}.{}", shown_seconds(start), end.unwrap_or_default())
+    let builds: &str = match archive.spans_builds {
+        true => " The build has changed, so a replay can need both builds until the next backup.",
+        false => "",
+    };
+    format!("reaches back to {}, and {rest}.{}{builds}", shown_seconds(start), end.unwrap_or_default())
 }
 
 fn show_nodes(cluster: &Cluster, health: &HealthReport, out: &mut dyn Write) -> Result<(), Failure> {
@@ -269,6 +273,22 @@ impl Demands {
     }
 }
 
+/// Lets the replicas of different builds compare their states, so that a changed rule stops a rolling
+/// upgrade. Returns whether there are any.
+fn compare_builds(operator: &Operator, Judged { report, health }: &Judged) -> bool {
+    thread::scope(|scope| {
+        for group in &health.groups_with_builds {
+            let operator: Operator = match report {
+                Report::One(_) => operator.clone(),
+                Report::All(_) => operator.clone().with_group(*group),
+            };
+            // The next report has the result. A viewer is refused, and sees that of the periodic digests.
+            scope.spawn(move || drop(operator.compare()));
+        }
+    });
+    !health.groups_with_builds.is_empty()
+}
+
 /// Prints the state of the cluster and its problems. Returns an error if the cluster is not healthy.
 pub(crate) fn check(
     operator: &Operator,
@@ -278,8 +298,12 @@ pub(crate) fn check(
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     let start = Instant::now();
+    let judge = || Judged::of(operator).map(|it| if wait.is_some() { it.awaiting_lenders() } else { it });
     loop {
-        let cluster = Judged::of(operator).map(|it| if wait.is_some() { it.awaiting_lenders() } else { it });
+        let mut cluster = judge();
+        if cluster.as_ref().is_ok_and(|it| demands.are_met(it) && compare_builds(operator, it)) {
+            cluster = judge();
+        }
         let is_healthy = cluster.as_ref().is_ok_and(|it| demands.are_met(it));
         if is_healthy || wait.is_none_or(|wait| start.elapsed() >= wait) {
             let cluster = cluster.or_else(|error| Judged::without_group(operator, error))?;

@@ -7,9 +7,12 @@ use std::{
     time::Duration,
 };
 
-use raft_actor::{Digest, Node, NodeId, Position, SnapshotView, StateMachine, StateMachineError};
+use raft_actor::{
+    Digest, Node, NodeId, Position, SerdeMachine, SnapshotView, StateMachine, StateMachineError,
+};
 use raft_harness::process::Process;
 use raftctl::commands;
+use serde::{Deserialize, Serialize};
 
 use crate::{dev::placeholder, run, support::Nodes};
 
@@ -117,6 +120,9 @@ fn compare_health_and_the_metrics_name_the_replica_that_differs() {
         let metrics = nodes.send(node, "GET /metrics", "host: localhost\r\n", "");
         assert!(metrics.contains(&format!("raft_problem{{problem=\"diverged\"}} {value}")), "{metrics}");
     }
+    run(&nodes.address(1), &["leader", "move", "1"]).unwrap();
+    let is_ready = |node| nodes.send(node, "GET /readyz", "host: localhost\r\n", "").contains("200 OK");
+    nodes.wait_until("a refusal of node 3 alone", |_| [1, 2, 3].map(is_ready) == [true, true, false]);
 }
 
 #[test]
@@ -129,6 +135,30 @@ fn different_builds_are_not_compared_and_the_commands_say_so() {
             text.contains("builds are not compared") && text.contains("nodes 1 and 2; node 3."),
             "{text}"
         );
+    }
+}
+
+/// Each `BUILD` is another type, and so another build.
+#[derive(PartialEq, Serialize, Deserialize)]
+struct Account<const BUILD: u8>(u64);
+
+impl<const BUILD: u8> StateMachine for Account<BUILD> {
+    type Command = ();
+    type Output = ();
+
+    fn apply(&mut self, _: Position, (): ()) {}
+}
+
+#[test]
+fn health_compares_the_states_of_different_builds() {
+    let mut nodes = Nodes::listen(3, 0, None);
+    (1..=2).for_each(|id| nodes.run(id, SerdeMachine::new(Account::<1>(100))));
+    nodes.run(3, SerdeMachine::new(Account::<2>(90)));
+    nodes.wait_until("a healthy cluster", |cluster| cluster.is_healthy);
+    let (code, text) = failure(&nodes, &["health", "--ignore-warnings"]);
+    assert!(code == 10 && text.contains("differs from that of node "), "{text}");
+    for node in 1..=3 {
+        assert!(nodes.send(node, "GET /readyz", "host: localhost\r\n", "").contains("200 OK"));
     }
 }
 

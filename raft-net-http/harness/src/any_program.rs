@@ -57,6 +57,7 @@ impl Cluster<'_> {
             .envs(self.variables.iter().copied())
             .env("RAFT_NODE_ID", node.to_string())
             .env("RAFT_ADDRESS", &self.addresses[node - 1])
+            .env("RAFT_TRUST_LOOPBACK", "true")
             .env("RAFT_DATA", self.processes.data(node));
         if let Some(folder) = &self.certificates {
             command.env("RAFT_CERTS", folder.join(format!("node-{node}")));

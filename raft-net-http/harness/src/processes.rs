@@ -16,6 +16,9 @@ use tempfile::TempDir;
 
 use crate::{ports, process::Process, wait_until};
 
+/// Earlier releases refuse this flag.
+pub(crate) const TRUST_LOOPBACK: &str = "--trust-loopback";
+
 /// The timeout for a log line. It is long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -67,7 +70,7 @@ impl Processes {
 
     /// Returns the flags that make a program run as `node`. Nodes after the `first_members` wait to be added.
     pub fn node_flags(&self, node: usize, first_members: usize) -> Vec<OsString> {
-        let mut flags = vec!["--node-id".into(), node.to_string().into()];
+        let mut flags = vec!["--node-id".into(), node.to_string().into(), TRUST_LOOPBACK.into()];
         flags.extend([
             "--address".into(),
             self.address(node).into(),

@@ -34,7 +34,7 @@ impl<K: Kind<Machine = M>, M: BatchStateMachine> Handle<K> {
     /// The same as [`Handle::write_once`]. Also `Unknown` for the output of another kind of command.
     pub async fn call_once<C: Call<M::Output> + Into<M::Command>>(
         &self,
-        key: IdempotencyKey,
+        key: impl Into<Option<IdempotencyKey>>,
         user: impl AsRef<[u8]>,
         command: C,
     ) -> Result<C::Output, Error> {

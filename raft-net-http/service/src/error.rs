@@ -35,12 +35,19 @@ pub struct Error {
     is_own: bool,
     reason: Option<&'static str>,
     wait: Option<Duration>,
+    /// Replaces the status of the kind. Released clients could not decode a new kind.
+    status: Option<StatusCode>,
 }
 
 impl Error {
     /// Creates an error of your own. The kind determines the HTTP status.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Error {
         ApiError::new(kind, message).into()
+    }
+
+    /// Creates an error with status 422 and the kind `Invalid`, for a well-formed request that breaks a rule.
+    pub fn unprocessable(message: impl Into<String>) -> Error {
+        Error { status: Some(StatusCode::UNPROCESSABLE_ENTITY), ..Error::new(ErrorKind::Invalid, message) }
     }
 
     /// Sets the field `reason` of the response, such as `room_taken`. A client can then tell errors of one
@@ -56,7 +63,7 @@ impl Error {
     }
 
     /// Returns whether the write was applied. After [`Done::Maybe`], retry only with a key or in a session. A
-    /// failed read also has that value. The result says nothing about earlier writes of a handler.
+    /// failed read also has that value. The response to the client also covers the handler's earlier writes.
     pub fn done(&self) -> Done {
         self.failure.0.done
     }
@@ -67,12 +74,13 @@ impl Error {
     }
 
     pub(crate) fn of(Refusal { error, reason, wait, .. }: Refusal) -> Error {
-        Error { failure: Failure(error), is_own: false, reason, wait }
+        Error { failure: Failure(error), is_own: false, reason, wait, status: None }
     }
 
     pub(crate) fn for_client(&self) -> Refusal {
         let error = ApiError { message: self.message_for_client(), ..self.failure.0.clone() };
-        Refusal { reason: self.reason, wait: self.wait, ..error.into() }
+        let Error { is_own, reason, wait, status, .. } = *self;
+        Refusal { is_own, reason, wait, status, ..error.into() }
     }
 
     pub(crate) fn message_for_client(&self) -> String {
@@ -90,7 +98,7 @@ impl std::error::Error for Error {}
 
 impl ResponseError for Error {
     fn status_code(&self) -> StatusCode {
-        self.failure.status_code()
+        self.status.unwrap_or(self.failure.status_code())
     }
 
     fn error_response(&self) -> HttpResponse {
@@ -100,13 +108,13 @@ impl ResponseError for Error {
 
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Error {
-        Error { failure, is_own: false, reason: None, wait: None }
+        Error { failure, is_own: false, reason: None, wait: None, status: None }
     }
 }
 
 impl From<ApiError> for Error {
     fn from(error: ApiError) -> Error {
-        Error { failure: error.into(), is_own: true, reason: None, wait: None }
+        Error { is_own: true, ..Failure(error).into() }
     }
 }
 

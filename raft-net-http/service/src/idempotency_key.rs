@@ -2,14 +2,14 @@
 
 use std::{
     future::{Ready, ready},
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
 };
 
 use actix_web::{FromRequest, HttpMessage, HttpRequest, dev::Payload};
 use raft_actor::internal::KeyedRequest;
 use raft_net_http::{
     Endpoint,
-    internal::{BodyHash, KeyHeader, LoggedIn, RequestKey, fingerprint, for_user},
+    internal::{BodyHash, CurrentRequest, KeyHeader, LoggedIn, fingerprint, for_user},
 };
 use serde::Serialize;
 
@@ -24,10 +24,10 @@ use crate::{
 /// axum.
 ///
 /// If the header is missing or malformed, the request fails with status 400 before the handler runs. A key
-/// has 1 to 255 printable ASCII characters, with or without quotes around them. In an `Option` of actix-web,
-/// a malformed key is `None`, and the handler's `write` fails instead.
+/// has 1 to 255 printable ASCII characters, with or without quotes around them.
 ///
-/// A handler with this extractor decides itself what the key protects, so its plain `write` ignores the key.
+/// `write_once` also accepts an `Option` of this type, which is `None` without the header. With actix-web, a
+/// malformed key is `None` too, and the write then fails.
 ///
 /// ```
 /// # type Counter = raft_service::Interface<u64, u64>;
@@ -61,8 +61,11 @@ impl IdempotencyKey {
         caller: Option<&LoggedIn>,
     ) -> Result<IdempotencyKey, Error> {
         let header = header.ok_or_else(KeyHeader::missing)?;
-        let key = RequestKey::current().inspect(|key| key.is_extracted.store(true, Ordering::Relaxed));
-        let earlier_writes: u64 = key.and_then(|key| key.writes.try_lock().ok().map(|it| *it)).unwrap_or(0);
+        let request: Option<Arc<CurrentRequest>> = CurrentRequest::get();
+        let earlier_writes: u64 = request
+            .as_ref()
+            .and_then(|it| it.key.as_ref())
+            .map_or(0, |key| *key.extracted_after.get_or_init(|| key.writes.try_lock().map_or(0, |it| *it)));
         let (route, caller) = (fingerprint(&route)? as u32, caller.map(|it| it.id.clone()));
         Ok(IdempotencyKey { header, route, body, content: None, caller, earlier_writes, writes })
     }

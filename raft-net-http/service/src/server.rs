@@ -26,8 +26,7 @@ impl<K: Kind<Machine = M> + 'static, M: BatchStateMachine> Handle<K> {
     /// certificate, and no certificate passes by it. Handlers get its result as [`Caller`](crate::Caller).
     ///
     /// Nodes and operators keep their certificates and roles, also on your
-    /// [open routes](Handle::with_open_routes). The node starts only with `certs`, or with both `tokens` and
-    /// `peer_address`, because a local proxy would expose their routes.
+    /// [open routes](Handle::with_open_routes).
     ///
     /// Callers get no sessions. Only [`Handle::with_write_requests`] and [`Handle::with_query_requests`]
     /// open the framework's routes for them.
@@ -45,8 +44,9 @@ impl<K: Kind<Machine = M> + 'static, M: BatchStateMachine> Handle<K> {
     /// [`raft_net_http::guard`]. A request without the login or the role never reaches the routes of
     /// [`Handle::serve`]. So add only the open methods of a route here.
     ///
-    /// If both kinds match a path, the more specific pattern wins: a private `/rooms/mine` beside an open
-    /// `/rooms/{id}`. As always in actix-web, add such a route before the patterns that match it too.
+    /// If both kinds match a path, the open pattern wins only if each segment is at least as specific. So a
+    /// private `/rooms/mine` wins beside an open `/rooms/{id}`. actix-web hides a private route that follows
+    /// a broader private pattern, or is in a scope with a guard or with middleware that rewrites paths.
     ///
     /// All routes see the `app_data` that you add here, but only private ones see that of `serve`. A scope
     /// does not inherit the default service of `serve`. `routes` runs twice in each HTTP worker.

@@ -196,17 +196,13 @@ impl ServerParts {
     ) -> BoxFuture<'static, ExitCode> {
         let host: Host = if patterns.is_some() { Host::Axum } else { Host::Actix };
         let all_routes = self.clone().with_framework(routes, patterns);
-        let listen = Listen::from(&self.settings).with_users(self.has_users());
+        let listen = Listen::from(&self.settings);
         Box::pin(async move {
             match self.conflict(host) {
                 Some(conflict) => self.refuse(conflict).await,
                 None => run(&self.nodes, &self.endpoint, listen, move |app| all_routes(app)).await,
             }
         })
-    }
-
-    fn has_users(&self) -> bool {
-        self.callers.login.is_some() || !self.public.is_empty()
     }
 
     /// Serves the routes of the framework on the address of the node, and also runs `other`.
@@ -224,10 +220,9 @@ impl ServerParts {
         other: OtherServer,
     ) -> BoxFuture<'static, ExitCode> {
         Box::pin(async move {
-            let embedded: Embedded = self.embedded.with_users(self.has_users());
             match self.conflict(if routes.is_some() { Host::Actix } else { Host::Mounted }) {
                 Some(conflict) => self.refuse(conflict).await,
-                None => embedded.run(&self.nodes, &self.endpoint, routes, other).await,
+                None => self.embedded.clone().run(&self.nodes, &self.endpoint, routes, other).await,
             }
         })
     }

@@ -110,7 +110,7 @@ impl<S: 'static, M: Sharded> ShardedService<S, M> {
         let api: Routes = Arc::new(move |app| api.routes()(app));
         let nodes = Nodes::Sharded(groups.clone());
         let server = ServerParts::new(nodes, settings, endpoint, api, admin, node.feed_history());
-        Handle { kind: Shards { node, groups, state: PhantomData }, server: Arc::new(server) }
+        Handle::of(Shards { node, groups, state: PhantomData }, server)
     }
 
     /// Sends a query to its shard, and returns the answer. The read is linearizable.

@@ -111,7 +111,7 @@ impl<S: 'static, M: BatchStateMachine> Service<S, M> {
         let admin: Admin = Admin::new(&node, &endpoint).with_guard(settings.admin_guard());
         let nodes = Nodes::Single((&node).into());
         let server = ServerParts::new(nodes, settings, endpoint, api, admin, FeedHistory::of(&node));
-        Handle { kind: Single { node, state }, server: Arc::new(server) }
+        Handle::of(Single { node, state }, server)
     }
 
     /// Reads the state, including every write that succeeded before the read began (a linearizable read).

@@ -79,6 +79,9 @@ impl From<StoreError> for Error {
         if error.is_temporary() {
             return Error::new(ErrorKind::Unavailable, error.to_string());
         }
+        if error.is_malformed_cursor() {
+            return Error::new(ErrorKind::Invalid, error.to_string());
+        }
         // The cause can quote paths and stored values, which a client must not see.
         tracing::error!("a read has failed: {error}");
         let message = "this node cannot read or decode a row; use another node, and see the log of this one";

@@ -173,7 +173,7 @@ async fn mounted_routes_check_their_callers_and_leave_the_others_alone() {
     let (local, remote, foreign) = ("127.0.0.1:5", "192.0.2.1:5", "origin: https://app.example.com");
     let directory = tempfile::tempdir().unwrap();
     let (tokens, viewer) = token_file(directory.path(), CallerRole::Viewer);
-    let plain = Single::start(&[("insecure", "false")]).await;
+    let plain = Single::start(&[("insecure", "false"), ("trust_loopback", "true")]).await;
     let with_tokens = Single::start(&[("tokens", &tokens), ("insecure", "true")]).await;
     let with_tls = Single::start(&[("certs", &create_certificates(directory.path()))]).await;
     for (node, caller, request, headers, expected) in [

@@ -3,6 +3,7 @@
 mod builds;
 mod drills;
 mod initial_states;
+mod late_errors;
 mod requests;
 mod setup;
 

@@ -106,7 +106,8 @@ impl Child {
     fn spawn((framework, has_tls): (Framework, bool), address: String, flags: &[(&str, &str)]) -> Child {
         let directory = with_certificates();
         let certs = directory.path().join("node-1").display().to_string();
-        let own = [("address", address.as_str()), ("certs", if has_tls { &certs } else { "" })];
+        let protection = if has_tls { ("certs", certs.as_str()) } else { ("trust_loopback", "true") };
+        let own = [("address", address.as_str()), protection];
         let task = (framework as usize, directory.path().join("data"), [&own, flags].concat());
         let mut command = Command::new(env::current_exe().unwrap());
         command.args(["--exact", "shutdown::idle_connections_do_not_delay_a_shutdown"]);

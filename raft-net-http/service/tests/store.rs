@@ -3,6 +3,7 @@
 mod builds;
 mod corrections;
 mod counters;
+mod cursors;
 mod damage;
 mod deadlines;
 mod failures;

@@ -70,8 +70,8 @@ pub(crate) fn try_settings(data: &Path, flags: &[(&str, &str)]) -> Result<Settin
     let defaults = [("node_id", "1"), ("address", &address), ("members", &members), ("data", &data)];
     let patient = [("request_timeout_ms", "60000")];
     let creates_cluster = flags.iter().all(|(name, _)| *name != "join");
-    // Without credentials for operators, a node with a login or public routes needs `insecure`.
-    let has_credentials = flags.iter().any(|(name, _)| ["certs", "tokens"].contains(name));
+    // Without credentials for operators, a node needs `insecure` or `trust_loopback`.
+    let has_credentials = flags.iter().any(|(name, it)| ["certs", "tokens"].contains(name) && !it.is_empty());
     let insecure = (!has_credentials).then_some(("insecure", "true"));
     let flags = defaults.iter().chain(&patient).chain(&insecure).chain(flags);
     let flags = flags.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();

@@ -87,11 +87,9 @@ impl Format {
             Format::MessagePack => {
                 Encoding::MessagePack.decode_request(body).map_err(|error| error.to_string())
             }
-            Format::Postcard => match postcard::take_from_bytes(body) {
-                Ok((value, [])) => Ok(value),
-                Ok((_, rest)) => Err(format!("{} bytes too many", rest.len())),
-                Err(error) => Err(PostcardError::from(error).to_string()),
-            },
+            Format::Postcard => {
+                postcard::from_bytes_exact(body).map_err(|it| PostcardError::from(it).to_string())
+            }
         };
         decoded.map(|Limited(value)| value).map_err(|error| unreadable(&error))
     }

@@ -4,6 +4,7 @@ use std::{
     error::Error,
     io::{self, ErrorKind, Read},
     iter,
+    sync::OnceLock,
     time::{Duration, Instant},
 };
 
@@ -52,6 +53,8 @@ const RETRY: RetryConfig = RetryConfig {
 pub(super) struct Bucket {
     builder: AmazonS3Builder,
     store: AmazonS3,
+    /// The client that sends checksums, once it has worked.
+    with_checksums: OnceLock<AmazonS3>,
     /// Empty, or ends with a slash.
     prefix: String,
     runtime: &'static Runtime,
@@ -67,6 +70,7 @@ impl Bucket {
         Ok(Bucket {
             store: builder.clone().build().map_err(failure)?,
             builder,
+            with_checksums: OnceLock::new(),
             prefix: if path.is_empty() { String::new() } else { format!("{path}/") },
             runtime: runtime()?,
         })
@@ -90,10 +94,19 @@ impl Bucket {
 
     /// Object Lock demands a checksum for each part, which some other servers refuse.
     fn with_any_checksum<T>(&self, send: impl Fn(&AmazonS3) -> io::Result<T>) -> io::Result<T> {
+        if let Some(store) = self.with_checksums.get() {
+            return send(store);
+        }
         match send(&self.store) {
-            Err(error) if error.kind() == ErrorKind::InvalidInput => send(
-                &self.builder.clone().with_checksum_algorithm(Checksum::SHA256).build().map_err(failure)?,
-            ),
+            Err(error) if error.kind() == ErrorKind::InvalidInput => {
+                let store = self
+                    .builder
+                    .clone()
+                    .with_checksum_algorithm(Checksum::SHA256)
+                    .build()
+                    .map_err(failure)?;
+                send(&store).inspect(|_| drop(self.with_checksums.set(store)))
+            }
             sent => sent,
         }
     }

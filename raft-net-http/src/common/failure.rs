@@ -8,6 +8,8 @@ use actix_web::{
 };
 use raft_actor_protocol::{ApiError, error::Done, requests::JSON};
 
+use super::current_request::CurrentRequest;
+
 /// An error that a route returns as JSON.
 #[derive(Debug)]
 pub struct Failure(pub ApiError);
@@ -24,19 +26,7 @@ impl ResponseError for Failure {
     }
 
     fn error_response(&self) -> HttpResponse {
-        self.response_with(None, None)
-    }
-}
-
-impl Failure {
-    fn response_with(&self, reason: Option<&'static str>, wait: Option<Duration>) -> HttpResponse {
-        // This type contains only text and numbers, so it can always be written as JSON.
-        let body = serde_json::to_string(&self.0.body_with(reason)).unwrap_or_default() + "\n";
-        let mut response = HttpResponse::build(self.status_code());
-        if self.status_code() == StatusCode::TOO_MANY_REQUESTS {
-            response.insert_header((RETRY_AFTER, wait.map_or(1, |it| it.as_millis().div_ceil(1000) as u64)));
-        }
-        response.content_type(JSON).body(body)
+        Refusal::from(self.0.clone()).into_response()
     }
 }
 
@@ -51,12 +41,32 @@ pub struct Refusal {
     pub wait: Option<Duration>,
     /// Whether the decoder has refused the body, whose form may explain why.
     pub is_undecodable: bool,
+    /// Whether the application has created the error.
+    pub is_own: bool,
+    /// Replaces the status of the error's kind.
+    pub status: Option<StatusCode>,
 }
 
 #[allow(missing_docs, reason = "the type is no part of the stable API")]
 impl Refusal {
     pub fn into_response(self) -> HttpResponse {
-        Failure(self.error).response_with(self.reason, self.wait)
+        let Refusal { error, reason, wait, is_own, status, .. } = self;
+        let mut failure = Failure(error);
+        let status: StatusCode = status.unwrap_or(failure.status_code());
+        // The client asks about its whole request, and the error knows only of the step that has failed.
+        if failure.0.done == Done::No
+            && CurrentRequest::get()
+                .is_some_and(|it| !it.has_done_nothing(is_own && status.is_client_error()))
+        {
+            failure.0.done = Done::Maybe;
+        }
+        // This type contains only text and numbers, so it can always be written as JSON.
+        let body = serde_json::to_string(&failure.0.body_with(reason)).unwrap_or_default() + "\n";
+        let mut response = HttpResponse::build(status);
+        if status == StatusCode::TOO_MANY_REQUESTS {
+            response.insert_header((RETRY_AFTER, wait.map_or(1, |it| it.as_millis().div_ceil(1000) as u64)));
+        }
+        response.content_type(JSON).body(body)
     }
 
     /// For an error from code that runs before the request has any effect.
@@ -68,7 +78,8 @@ impl Refusal {
 
 impl<E: Into<Failure>> From<E> for Refusal {
     fn from(error: E) -> Refusal {
-        Refusal { error: error.into().0, reason: None, wait: None, is_undecodable: false }
+        let error: ApiError = error.into().0;
+        Refusal { error, reason: None, wait: None, is_undecodable: false, is_own: false, status: None }
     }
 }
 

@@ -3,6 +3,7 @@
 pub(crate) mod body_hash;
 pub(crate) mod client_count;
 pub(crate) mod close_after;
+pub(crate) mod current_request;
 pub(crate) mod disk_reserve;
 pub(crate) mod failure;
 pub(crate) mod file_budget;

@@ -134,6 +134,9 @@ pub struct Endpoint {
     pub(crate) clients: Arc<OnceLock<Arc<dyn crate::common::client_count::ClientCount>>>,
     pub(crate) backups: Arc<OnceLock<Result<raft_actor::internal::backups::Backups, String>>>,
     pub(crate) notices: Arc<Mutex<std::collections::BTreeMap<String, String>>>,
+    /// Counts the writes of tasks that serve no request. This is public only for `raft-service`.
+    #[doc(hidden)]
+    pub writes_without_request: Arc<std::sync::atomic::AtomicU64>,
     pub(crate) next_start: Arc<OnceLock<Vec<Arc<dyn crate::common::next_start::NextStart>>>>,
 }
 
@@ -158,6 +161,7 @@ impl Endpoint {
             data: Arc::default(),
             init: Arc::default(),
             notices: Arc::default(),
+            writes_without_request: Arc::default(),
             next_start: Arc::default(),
             drill_alarm: Arc::default(),
             clients: Arc::default(),

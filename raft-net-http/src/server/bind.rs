@@ -31,9 +31,9 @@ pub(crate) enum ListenError {
     )]
     Insecure { address: String },
     #[error(
-        "this node has a login, public routes or tokens, but a proxy on its machine would let everyone reach \
-         the routes of operators or nodes, and so all data; set `certs`, or set both `tokens` and \
-         `peer_address`; for a test, use `raftctl dev` or `insecure`"
+        "a proxy on this machine would let everyone reach the routes of operators or nodes, and so all \
+         data; set `certs`, or both `tokens` and `peer_address`; if no proxy forwards /raft/, set \
+         `trust_loopback`; `insecure` also allows this, and every address"
     )]
     OpenToProxies,
     #[error("cannot start the threads of the HTTP server: {0}")]

@@ -42,10 +42,6 @@ impl Embedded {
         Embedded { listen, drain: Arc::default() }
     }
 
-    pub fn with_users(&self, has_users: bool) -> Embedded {
-        Embedded { listen: self.listen.clone().with_users(has_users), drain: self.drain.clone() }
-    }
-
     /// Adds the routes for peers and `routes` to the application's server, behind the guard. They receive
     /// only the reserved paths.
     pub fn mount(

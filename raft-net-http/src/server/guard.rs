@@ -30,7 +30,7 @@ pub(crate) mod login_layers;
 pub(crate) mod open;
 pub(crate) mod origin;
 pub(crate) mod public;
-pub(crate) mod request_key;
+mod request_key;
 mod revocation;
 mod routes;
 

@@ -4,6 +4,7 @@ use std::{
     io,
     net::TcpListener,
     path::PathBuf,
+    rc::Rc,
     sync::{Arc, Mutex, PoisonError},
 };
 
@@ -62,10 +63,7 @@ pub struct Listen {
     pub(super) guard: RequestGuard,
     pub(super) tls: Option<Tls>,
     pub(super) is_insecure: bool,
-    /// Whether the application checks callers itself, with a login or on public routes.
-    pub(super) has_users: bool,
-    /// Whether the cluster only serves to try something.
-    pub(crate) is_trial: bool,
+    trusts_loopback: bool,
     data: Option<PathBuf>,
     timeouts: Timeouts,
     frame_bytes_min: usize,
@@ -100,8 +98,7 @@ impl Listen {
             guard,
             tls: None,
             is_insecure: false,
-            has_users: false,
-            is_trial: false,
+            trusts_loopback: false,
             data: None,
             timeouts: Timeouts::default(),
             frame_bytes_min: 0,
@@ -130,6 +127,13 @@ impl Listen {
     /// port can then read and change all data. Without this, [`run()`](crate::run()) returns an error.
     pub fn insecure(mut self) -> Listen {
         self.is_insecure = true;
+        self
+    }
+
+    /// Declares that no proxy on this machine forwards `/raft/`, so that a node on a loopback address needs
+    /// neither TLS nor tokens. Without this, [`run()`](crate::run()) returns an error.
+    pub fn trust_loopback(mut self) -> Listen {
+        self.trusts_loopback = true;
         self
     }
 
@@ -222,19 +226,16 @@ impl Listen {
         endpoint
     }
 
-    /// Declares that the application checks callers itself. This is public only for `raft-service`.
-    #[doc(hidden)]
-    pub fn with_users(self, has_users: bool) -> Listen {
-        Listen { has_users, ..self }
-    }
-
-    /// A node that checks callers expects strangers, who reach loopback through a proxy. No header proves
-    /// that a caller is direct, and tokens don't protect the routes of the nodes.
+    /// Strangers reach loopback through a proxy. No header proves that a caller is direct, and tokens don't
+    /// protect the routes of the nodes.
     pub(crate) fn check_proxies(&self) -> Result<(), ListenError> {
         let has_tokens: bool = self.guard.tokens().is_some();
         let is_closed: bool = self.tls.is_some() || (has_tokens && self.peer_address.is_some());
-        let is_safe: bool = is_closed || self.is_insecure || self.is_trial || !(self.has_users || has_tokens);
-        if is_safe { Ok(()) } else { Err(ListenError::OpenToProxies) }
+        if is_closed || self.is_insecure || self.trusts_loopback {
+            Ok(())
+        } else {
+            Err(ListenError::OpenToProxies)
+        }
     }
 
     /// Returns the listeners for clients and for peers.
@@ -346,11 +347,11 @@ async fn bind_and_start(
     let app = move |for_clients: bool, for_nodes: bool| {
         // Each worker calls this on its own thread.
         use_batch_scheduling();
-        let drain = shared_drain.clone();
+        let (drain, own) = (shared_drain.clone(), Rc::new(endpoint.clone()));
         let app = App::new()
             .wrap_fn(|request, service| catch_panics(usual_forms::rewrite(request), service))
             .wrap_fn(avoid_chunks)
-            .wrap_fn(enter)
+            .wrap_fn(move |request, service| enter(request, service, &own))
             .wrap(from_fn(require_login))
             .wrap(guard.clone())
             .wrap_fn(admit)

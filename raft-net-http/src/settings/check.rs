@@ -79,7 +79,7 @@ impl Settings {
         let backup: Option<&Path> = self.restore.as_deref().filter(|_| is_new && !skips_backup);
         let members = if is_new { self.check_members() } else { Ok(()) };
         let results: [(&str, Result<(), String>); 8] = [
-            ("tokens", self.check_proxies()),
+            ("trust_loopback", self.check_proxies()),
             ("address", self.check_exposure(&self.address)),
             ("peer_address", self.peer_address.as_deref().map_or(Ok(()), |it| self.check_exposure(it))),
             ("data", check_data(&self.data)),
@@ -94,7 +94,6 @@ impl Settings {
         if problems.is_empty() { Ok(()) } else { Err(SettingsError { problems }) }
     }
 
-    /// Only the program knows whether it has a login.
     pub(super) fn check_proxies(&self) -> Result<(), String> {
         self.addresses_to_listen_on().check_proxies().map_err(|error| error.to_string())
     }

@@ -143,11 +143,15 @@ table! {
         "File with a line from `raftctl token new` for each token. Callers with one of these tokens need no\n\
          certificate. Without certificates, every caller then needs a token, and the node needs\n\
          `peer_address`.";
+    new("trust_loopback", "false") => trust_loopback: values.flag(name),
+        "Lets a node on a loopback address start without `certs`, or `tokens` and `peer_address`. Set it\n\
+         only if no proxy on this machine forwards /raft/, because every local caller can read and change\n\
+         all data.";
     new("insecure", "false") => insecure: values.flag(name),
         "Without certificates, a node can only listen on an address of its own machine, such as 127.0.0.1.\n\
          This setting allows every address. Everyone who can reach the node can then read and change all\n\
          data, and remove nodes. With `tokens`, clients need a token, but others can still pretend to be a\n\
-         node. It also lets a node with a login, public routes or `tokens` trust every local proxy.";
+         node. It includes `trust_loopback`.";
     new("http_workers", "1") => http_workers: read_workers(values, name),
         "Number of threads that serve HTTP, 1 to 256. Raft uses another thread. `auto` means one fewer\n\
          than the available CPU cores, but at least 1 and at most 8.";

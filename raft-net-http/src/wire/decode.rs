@@ -400,6 +400,5 @@ fn membership(bytes: &[u8]) -> Result<Membership, String> {
 }
 
 fn decode_exact<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    let (value, rest) = postcard::take_from_bytes(bytes).map_err(|it| PostcardError::from(it).to_string())?;
-    if rest.is_empty() { Ok(value) } else { Err(format!("{} unexpected bytes", rest.len())) }
+    postcard::from_bytes_exact(bytes).map_err(|it| PostcardError::from(it).to_string())
 }

@@ -86,9 +86,8 @@ impl Cluster {
         command.env("RAFT_IDEMPOTENCY_KEY_LIFETIME", "1h").env(CHAIN_VARIABLE, "1");
         command.args(["--node-id", &node.to_string(), "--address", &self.processes.address(node)]);
         command.args(["--members", &self.processes.members(VOTERS), "--data"]).arg(self.processes.data(node));
-        // Only this machine reaches the namespaces, but their addresses are not loopback. A login also needs
-        // this flag, because the nodes have no certificates.
-        command.args((self.network.is_some() || self.has_login).then_some("--insecure")).args(&self.flags);
+        // Only this machine reaches the namespaces, but their addresses are not loopback.
+        command.arg(if self.network.is_some() { "--insecure" } else { "--trust-loopback" }).args(&self.flags);
         Ok(self.processes.spawn(node, command)?)
     }
 

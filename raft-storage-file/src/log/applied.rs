@@ -8,7 +8,7 @@ use std::{
     path::PathBuf,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -37,12 +37,18 @@ pub(crate) struct AppliedFile {
     exists: AtomicBool,
     /// Whether the last write has failed, and was logged.
     is_failing: AtomicBool,
+    /// The index that was last read or written.
+    index: AtomicU64,
 }
 
 impl AppliedFile {
     pub(crate) fn new(disk: Arc<dyn Disk>, layout: &Layout, incarnation: u64) -> Arc<AppliedFile> {
         let (path, exists, is_failing) = (layout.applied(), false.into(), false.into());
-        Arc::new(AppliedFile { disk, path, incarnation, exists, is_failing })
+        Arc::new(AppliedFile { disk, path, incarnation, exists, is_failing, index: 0.into() })
+    }
+
+    pub(crate) fn index(&self) -> LogIndex {
+        LogIndex(self.index.load(Ordering::Relaxed))
     }
 
     /// Returns [`LogId::ZERO`] unless the file has an intact record of this log.
@@ -53,6 +59,7 @@ impl AppliedFile {
         let is_read: bool = file.read_at(0, &mut bytes).is_ok();
         let last: LogId = LogId::new(Term(u64_at(&bytes, 32)), LogIndex(u64_at(&bytes, 24)));
         if is_read && bytes == self.encode(last) {
+            self.index.store(last.index.0, Ordering::Relaxed);
             return last;
         }
         tracing::warn!(
@@ -64,6 +71,7 @@ impl AppliedFile {
     }
 
     pub(crate) fn write(&self, last: LogId) {
+        self.index.store(last.index.0, Ordering::Relaxed);
         let written: io::Result<()> = self.try_write(last);
         let was_failing: bool = self.is_failing.swap(written.is_err(), Ordering::Relaxed);
         if let (Err(error), false) = (written, was_failing) {

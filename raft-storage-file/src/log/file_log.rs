@@ -231,6 +231,14 @@ impl LogStorage for FileLog {
 
     async fn record_applied(&mut self, last: LogId) {
         let Some(applied) = self.applied.clone() else { return };
+        if last == LogId::ZERO {
+            let record: Arc<AppliedFile> = applied.clone();
+            let keep = move |store: &mut Store| {
+                store.keep_lost_entries(&record, None);
+                Ok(())
+            };
+            let _ = self.with_store(keep).await;
+        }
         match &self.mode {
             // The next write does not wait for a response from the thread.
             Mode::Thread(thread) => _ = thread.work.send(Box::new(move |_| applied.write(last))),

@@ -215,6 +215,11 @@ impl LogStorage for GroupLog {
 
     async fn record_applied(&mut self, last: LogId) {
         let applied: Arc<AppliedFile> = self.applied.clone();
+        if last == LogId::ZERO {
+            let (record, group, layout) =
+                (applied.clone(), self.member.key.group, self.member.layout.clone());
+            let _ = self.log.ask(move |it| it.store.keep_lost_entries(&record, Some((group, &layout)))).await;
+        }
         // The work runs after the next frame, and the next write of this group does not wait for it.
         drop(self.log.ask(move |_| applied.write(last)));
     }

@@ -127,9 +127,11 @@ impl View<'_> {
         let parts: Vec<u8> =
             source.types().0.parse_prefix(&selection.prefix).map_err(SelectError::Invalid)?;
         let prefix: Vec<u8> = [&name[..], &parts].concat();
-        let mut last: Vec<u8> = selection.after.as_ref().map_or_default(|it| [&name[..], &it.0].concat());
+        let position = selection.after.as_ref().map(|it| it.position_in(&prefix, true)).transpose();
+        let position: Option<&[u8]> = position.map_err(|error| SelectError::Invalid(error.to_string()))?;
+        let mut last: Vec<u8> = position.map_or_default(|it| [&name[..], it].concat());
         let start: Vec<u8> = prefix.clone().max([&last[..], &[0]].concat());
-        let mut entries = self.raw_scan(&start, Some(&after(prefix)))?.peekable();
+        let mut entries = self.raw_scan(&start, Some(&after(prefix.clone())))?.peekable();
 
         let table = index.and_then(|it| self.schema.named(it.info().table)).unwrap_or(source);
         let (mut rows, mut bytes, mut searched) = (Vec::new(), 0, 0);
@@ -157,7 +159,8 @@ impl View<'_> {
             rows.extend(row);
             (last, searched) = (key, searched + 1);
         }
-        let next: Option<Cursor> = entries.peek().map(|_| Cursor(last.split_off(name.len())));
+        let next: Option<Cursor> =
+            entries.peek().map(|_| Cursor::new(&prefix, true, last.split_off(name.len())));
         Ok(Selected { table: table.identity().0, rows: exported(table, rows)?, next })
     }
 

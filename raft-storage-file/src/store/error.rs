@@ -4,6 +4,8 @@ use std::{fmt, io, panic::resume_unwind};
 
 use raft_actor::OutboxFull;
 
+use super::page::MalformedCursor;
+
 /// The store refuses a write, a table does not match its declaration, or the database has failed. Pass it on
 /// with `?`. The command then changes nothing, and its client gets:
 ///
@@ -27,6 +29,7 @@ pub struct StoreError {
 pub(super) enum Cause {
     Duplicate { index: Option<&'static str> },
     Later,
+    MalformedCursor,
     TooLarge,
     Undecodable,
     Other,
@@ -42,6 +45,11 @@ impl StoreError {
     /// Returns the name of the unique index that has refused a write.
     pub fn index(&self) -> Option<&'static str> {
         if let Cause::Duplicate { index } = self.cause { index } else { None }
+    }
+
+    /// Returns whether a scan has refused its cursor. The command can continue, and a read gives status 400.
+    pub fn is_malformed_cursor(&self) -> bool {
+        matches!(self.cause, Cause::MalformedCursor)
     }
 
     /// Returns whether a client gets this text with status 503. This is public only for `raft-service`.
@@ -92,6 +100,9 @@ impl StoreError {
     pub(super) fn fail_query<T>(self) -> T {
         let reason: String = match self.cause {
             Cause::Later => self.message,
+            Cause::MalformedCursor => {
+                resume_unwind(Box::new(raft_actor::ReadError::Rejected { reason: self.message }))
+            }
             // The cause can quote a stored value.
             Cause::Undecodable => {
                 tracing::error!("a read has failed: {self}");
@@ -138,6 +149,12 @@ impl std::error::Error for StoreError {}
 impl From<NotReady> for StoreError {
     fn from(error: NotReady) -> StoreError {
         StoreError::of(Cause::Later, error.to_string())
+    }
+}
+
+impl From<MalformedCursor> for StoreError {
+    fn from(error: MalformedCursor) -> StoreError {
+        StoreError::of(Cause::MalformedCursor, error.to_string())
     }
 }
 

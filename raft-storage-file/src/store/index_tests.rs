@@ -4,6 +4,7 @@ mod runs;
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
+use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use raft_actor::{
     Batch, BatchStateMachine, ClusterTime, Encoding, LogId, LogIndex, NodeId, Position, StateMachine,
     StateMachineError,
@@ -460,14 +461,16 @@ fn pages_return_each_selected_row_once_and_no_cursor_reaches_another_row() {
         }
         let (mut seen, mut cursor) = page(None, random.usize(..4));
         while let Some(text) = cursor.as_ref().map(Cursor::to_string) {
-            let mut altered: Vec<u8> = cursor.take().unwrap().0;
+            let mut altered: Vec<u8> = cursor.take().unwrap().position;
             match (random.u8(..4), random.usize(..altered.len())) {
                 (0, at) => altered.truncate(at),
                 (1, at) => altered[at] = random.choice([0, 1, 127, 255]).unwrap(),
                 (2, _) => altered = row_key("events", random.choice(&keys).unwrap()),
                 (_, at) => altered = vec![random.choice([0, 255]).unwrap(); at],
             }
-            let (rest, _) = page(Some(Cursor(altered)), usize::MAX);
+            // The check is no secret, so a client can compute it.
+            let prefix = row_key(if by_index { BY_TENANT.info.name } else { "events" }, tenant);
+            let (rest, _) = page(Some(Cursor::new(&prefix, !is_reversed, altered)), usize::MAX);
             assert!(expected.ends_with(&rest), "{tenant:?} {range:?}");
             narrowed += u32::from(!rest.is_empty() && rest.len() < expected.len());
             let (rows, next) = page(Some(text.parse().unwrap()), random.usize(1..9));
@@ -478,4 +481,35 @@ fn pages_return_each_selected_row_once_and_no_cursor_reaches_another_row() {
     }
     assert!(narrowed > 100, "{narrowed}");
     assert!(["a", "a b", "é", "AA=="].iter().all(|text| text.parse::<Cursor>().is_err()));
+}
+
+#[test]
+fn a_scan_accepts_only_its_own_cursors() {
+    let keys = (0..8).map(|last| ("a".to_owned(), 0, vec![1; last.into()], 0, last));
+    let mut store = Standalone::<Events>::new();
+    store.apply_at(ClusterTime(0), keys.collect()).unwrap();
+    let view = store.view();
+    let scan = || view.scan(EVENTS).prefix("a");
+    for limit in 1..5 {
+        let cursor: Cursor = scan().page(None, limit).unwrap().next.unwrap();
+        let (text, old) = (cursor.to_string(), Cursor { check: None, ..cursor.clone() });
+        assert!(BASE64_URL_SAFE_NO_PAD.decode(&text).is_err(), "release 0.2.0 would accept {text}");
+        assert!(text.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it)), "{text}");
+        assert_eq!(old.to_string(), BASE64_URL_SAFE_NO_PAD.encode(&old.position));
+        assert_eq!([text.parse(), old.to_string().parse()], [Ok(cursor.clone()), Ok(old.clone())]);
+        assert_eq!(scan().page(Some(cursor.clone()), 9).unwrap().rows.len(), 8 - limit);
+
+        let [first, second, third, fourth] = [(); 4].map(|()| Some(cursor.clone()));
+        let results = [
+            scan().rev().page(first, 1),
+            view.scan(EVENTS).page(second, 1),
+            view.scan(EVENTS).prefix("b").page(third, 1),
+            view.index(BY_TENANT).unwrap().unwrap().prefix("a").page(fourth, 1),
+            scan().page(Some(old), 1),
+            scan().page(Some("null".parse().unwrap()), 1),
+            scan().page(Some(format!("B{}", &text[1..]).parse().unwrap()), 1),
+        ];
+        assert_eq!(results.map(|it| it.is_err_and(|error| error.is_malformed_cursor())), [true; 7]);
+    }
+    assert_eq!(scan().page(Some("".parse().unwrap()), 9).unwrap().rows.len(), 8);
 }

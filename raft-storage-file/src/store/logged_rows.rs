@@ -76,8 +76,21 @@ fn write_sorted(
     change: &mut Change,
 ) -> Result<(), redb::Error> {
     let mut stored: Vec<u8> = Vec::new();
-    while let Some(&(first, _)) = rows.first() {
+    while let Some((&(first, value), rest)) = rows.split_first() {
         let mut gap = table.lower_bound_mut(Bound::Included(first))?;
+        let is_alone: bool = match rest.first() {
+            Some((second, _)) => gap.peek_next()?.is_some_and(|(next, _)| next.value() < *second),
+            None => true,
+        };
+        // A cursor builds its leaf anew, which pays off only for several rows. `insert` changes it in place.
+        if let Some(value) = value.filter(|_| is_alone) {
+            gap.close()?;
+            let stored: &[u8] = with_checksum(first, value, &mut stored);
+            let old: Option<usize> = table.insert(first, stored)?.map(|old| old.value().len());
+            change.add(Size::of_stored(first, old), Size::of_stored(first, Some(stored.len())));
+            rows = rest;
+            continue;
+        }
         while let Some(&(key, value)) = rows.first() {
             let old: Option<usize> = match gap.peek_next()? {
                 Some((next, _)) if next.value() < key => break,
@@ -88,10 +101,7 @@ fn write_sorted(
                 gap.remove_next()?;
             }
             if let Some(value) = value {
-                stored.clear();
-                stored.extend_from_slice(value);
-                append_checksum(key, &mut stored);
-                gap.insert_before(key, &*stored)?;
+                gap.insert_before(key, with_checksum(key, value, &mut stored))?;
             }
             change.add(Size::of_stored(key, old), Size::of_stored(key, value.map(|_| stored.len())));
             rows = &rows[1..];
@@ -99,4 +109,11 @@ fn write_sorted(
         gap.close()?;
     }
     Ok(())
+}
+
+fn with_checksum<'a>(key: &[u8], value: &[u8], buffer: &'a mut Vec<u8>) -> &'a [u8] {
+    buffer.clear();
+    buffer.extend_from_slice(value);
+    append_checksum(key, buffer);
+    buffer
 }

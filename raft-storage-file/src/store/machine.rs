@@ -487,6 +487,10 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
         S::erased_outputs(command)
     }
 
+    fn is_undone(output: &Self::Output) -> Option<bool> {
+        Some(S::is_refusal(output))
+    }
+
     fn is_retryable(output: &Self::Output) -> bool {
         S::is_retryable(output)
     }

@@ -195,6 +195,7 @@ fn undone(fault: Fault) -> Undone {
     match fault {
         Ok(StoreError { cause: Cause::Duplicate { .. }, message, .. }) => Undone::Conflict(message),
         Ok(StoreError { cause: Cause::Later, message, .. }) => Undone::Later(message),
+        Ok(StoreError { cause: Cause::MalformedCursor, message, .. }) => Undone::Invalid(message),
         Ok(StoreError { cause: Cause::TooLarge, message, .. }) => Undone::TooLarge(message),
         Ok(StoreError { cause: Cause::Undecodable, .. }) => Undone::Undecodable(describe(fault)),
         fault => Undone::Failed(describe(fault)),

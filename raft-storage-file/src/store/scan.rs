@@ -128,16 +128,16 @@ impl<'a, K, V, O, R> Scan<'a, K, V, O, R> {
         Scan { is_forward: !self.is_forward, ..self }
     }
 
-    /// Returns the selected rows or entries that follow the cursor.
+    /// Returns the selected rows or entries that follow the position of a cursor.
     fn raw(
         &self,
-        cursor: Option<Cursor>,
+        position: Option<&[u8]>,
     ) -> Result<impl Iterator<Item = Result<Row, StoreError>> + use<'a, K, V, O, R>, StoreError> {
         self.view.check_table(self.table.name)?;
         let mut start: Vec<u8> = self.bounds.0.clone().unwrap_or_else(|| self.prefix.clone());
         let mut end: Vec<u8> = self.bounds.1.clone().unwrap_or_else(|| after(self.prefix.clone()));
         // A cursor comes from a client, so it can only narrow the bounds.
-        match cursor.filter(|it| !it.0.is_empty()).map(|it| [&self.prefix[..], &it.0].concat()) {
+        match position.filter(|it| !it.is_empty()).map(|it| [&self.prefix[..], it].concat()) {
             Some(last) if self.is_forward => start = start.max([&last[..], &[0]].concat()),
             Some(last) => end = end.min(last),
             None => {}
@@ -177,8 +177,19 @@ impl<K: Key, V: Serialize + DeserializeOwned, O: Key, R> Scan<'_, K, V, O, R> {
 
     /// Returns the next `limit` rows after the cursor of an earlier page, but at least one if there is one.
     /// No cursor reaches a row outside the prefix and the range.
+    ///
+    /// # Errors
+    ///
+    /// [Refuses](StoreError::is_malformed_cursor) a cursor of another table, index, prefix or direction.
     pub fn page(self, cursor: Option<Cursor>, limit: usize) -> Result<Page<K, V>, StoreError> {
-        let (mut raw, name_bytes) = (self.raw(cursor)?, self.name_bytes());
+        // Entries from before the switch must get the results of release 0.2.0.
+        let is_plain: bool = self.view.is_plain();
+        let position: Option<&[u8]> = match &cursor {
+            Some(cursor) if is_plain => Some(&cursor.position),
+            Some(cursor) => Some(cursor.position_in(&self.prefix, self.is_forward)?),
+            None => None,
+        };
+        let (mut raw, name_bytes) = (self.raw(position)?, self.name_bytes());
         let (mut rows, mut last): (Vec<(K, V)>, Vec<u8>) = Default::default();
         for row in raw.by_ref().take(limit.max(1)) {
             let row: Row = row?;
@@ -186,7 +197,11 @@ impl<K: Key, V: Serialize + DeserializeOwned, O: Key, R> Scan<'_, K, V, O, R> {
             last = row.0;
         }
         let has_more: bool = rows.len() >= limit.max(1) && raw.next().transpose()?.is_some();
-        Ok(Page { rows, next: has_more.then(|| Cursor(last.split_off(self.prefix.len()))) })
+        let next = has_more.then(|| match last.split_off(self.prefix.len()) {
+            position if is_plain => Cursor { position, check: None },
+            position => Cursor::new(&self.prefix, self.is_forward, position),
+        });
+        Ok(Page { rows, next })
     }
 
     fn decode(&self, (key, value): &Row, name_bytes: usize) -> Result<(K, V), StoreError> {

@@ -42,10 +42,10 @@ async fn book_all(machine: SharedRuntime, times: u64, nodes: u64) -> Result<(), 
         try_join_all((0..CLIENTS).map(|client| book(leader, round * CLIENTS + client))).await?;
     }
     cluster.sleep(Duration::from_secs(1)).await;
+    let last = |state: &State| last_change(state.machine().view());
     for node in cluster.nodes().values() {
-        let booked =
-            node.read_with(Consistency::Local, |state| last_change(&state.machine().view())).await??;
-        check("bookings", booked, times)?;
+        let own: u64 = node.read_with(Consistency::Local, last).await??;
+        check("the last change", own, leader.read(last).await??)?;
     }
     Ok(())
 }
@@ -58,6 +58,6 @@ async fn book(leader: &Node<State>, number: u64) -> Result<(), Box<dyn Error>> {
     let wanted = NewBooking { room: format!("room-{room}"), from, to: from + 3_600, hold_seconds: 3_600 };
     let command = Command::Hold { customer: format!("customer-{customer}"), wanted };
     let request = KeyedRequest { key: random.u128(..).to_le_bytes(), user: None, fingerprint: 0 };
-    _ = leader.write_keyed(request, command).await?;
-    Ok(())
+    let is_booked: bool = matches!(leader.write_keyed(request, command).await?, Ok(Ok(_)));
+    Ok(check("bookings", is_booked.into(), 1)?)
 }

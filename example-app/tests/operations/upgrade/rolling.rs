@@ -288,6 +288,7 @@ impl Upgrade<'_> {
         // The node runs with its own default for `join`, which the harness would replace.
         command.args(["--node-id", &node.to_string(), "--address", &cluster.address(node)]);
         command.args(["--members", &cluster.members(3), "--data"]).arg(cluster.data(node));
+        command.args((release == Release::New).then_some("--trust-loopback"));
         command.arg("--backup-to").arg(cluster.path("backups")).args(FLAGS.split(' '));
         command.args(self.version_max.map(|version| format!("--version-max={version}")));
         cluster.spawn(node, command).expect("the program starts");

@@ -58,7 +58,7 @@ impl Applier {
             for message in std::mem::take(&mut self.watchdog.backlog) {
                 match message {
                     ToApplier::Read(reads, times) => self.add_reads(reads, times, context.now())?,
-                    ToApplier::Housekeeping(job @ (Job::Backup(..) | Job::Digest(_)), if_large) => {
+                    ToApplier::Housekeeping(job @ (Job::Backup(..) | Job::Digest(..)), if_large) => {
                         self.do_job(job, if_large, context).await?;
                     }
                     message => self.watchdog.backlog.push_back(message),

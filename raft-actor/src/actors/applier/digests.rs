@@ -5,7 +5,7 @@ use crate::{
     actors::messages::{DigestReply, ToConsensus},
     error::DigestError,
     runtime::{Affinity, SharedRuntime, mailbox::Addr, on_worker},
-    state_machine::{Digest, guarded},
+    state_machine::{Digest, digest::wanting_fields, guarded},
     status::StateDigest,
     types::{LogId, Time},
 };
@@ -13,9 +13,9 @@ use crate::{
 /// The last applied entry, and the remaining work for its digest.
 type Begun = Result<(LogId, Digest), DigestError>;
 
-pub(super) fn begin(machine: &mut dyn AnyMachine, last: LogId) -> Begun {
-    let digest: Option<Digest> =
-        guarded(|| machine.digest()).map_err(|reason| DigestError::Failed { reason })?;
+pub(super) fn begin(machine: &mut dyn AnyMachine, last: LogId, with_fields: bool) -> Begun {
+    let digest: Option<Digest> = wanting_fields(with_fields, || guarded(|| machine.digest()))
+        .map_err(|reason| DigestError::Failed { reason })?;
     Ok((last, digest.ok_or(DigestError::Unsupported)?))
 }
 
@@ -29,14 +29,17 @@ pub(super) fn finish(
 ) {
     let compute = move || {
         let (last, digest) = begun?;
-        let value = guarded(|| digest.compute()).map_err(|reason| DigestError::Failed { reason })?;
-        Ok(StateDigest { last, value })
+        let (value, sums) =
+            guarded(|| digest.compute_all()).map_err(|reason| DigestError::Failed { reason })?;
+        Ok((StateDigest { last, value }, sums))
     };
     let shared: SharedRuntime = runtime.clone();
     let task = async move {
         let result = on_worker(&*shared, "digest", compute).await.unwrap_or(Err(DigestError::Stopped));
+        let (result, sums) =
+            result.map_or_else(|error| (Err(error), None), |(digest, sums)| (Ok(digest), sums));
         // This comes first, so that a client finds its digest in the status.
-        consensus.send(ToConsensus::Digested(result.clone(), shared.now().since(began)));
+        consensus.send(ToConsensus::Digested(result.clone(), sums, shared.now().since(began)));
         for reply in replies {
             // The caller may have stopped waiting. That is not an error.
             let _ = reply.sender.send(result.clone());

@@ -69,15 +69,17 @@ impl Applier {
                 }
                 None => Job::Backup(reply, in_use),
             },
-            Job::Digest(replies) => {
+            Job::Digest(replies, with_fields) => {
                 let began = context.now();
-                let begin = |it: &mut Machine| Ok(digests::begin(&mut *it.state_machine, it.applied.0));
+                let begin = move |it: &mut Machine| {
+                    Ok(digests::begin(&mut *it.state_machine, it.applied.0, with_fields))
+                };
                 match self.serialize(|sizes| &mut sizes.is_digest_large, if_large, context, begin).await? {
                     Some(digest) => {
                         digests::finish(digest, began, replies, self.consensus.clone(), context.runtime());
                         return Ok(());
                     }
-                    None => Job::Digest(replies),
+                    None => Job::Digest(replies, with_fields),
                 }
             }
         };

@@ -13,7 +13,7 @@ use std::{
 use crate::{
     entry::SnapshotView,
     error::SnapshotError,
-    state_machine::{CheckSnapshot, guarded},
+    state_machine::{CheckSnapshot, OwnCheck, guarded},
 };
 
 const PIECE_BYTES: usize = 64 << 10;
@@ -25,11 +25,15 @@ type Check = Box<dyn FnOnce() -> Result<(), String> + Send>;
 
 /// Returns a view that fails unless `check_snapshot` accepts what `view` has written. If the application is
 /// the cause, the error contains a [`SnapshotError::Failed`]. An error of the writer stays unchanged.
-pub(super) fn with_read_back(view: SnapshotView, check_snapshot: CheckSnapshot) -> SnapshotView {
+pub(super) fn with_read_back(
+    view: SnapshotView,
+    check_snapshot: CheckSnapshot,
+    own: OwnCheck,
+) -> SnapshotView {
     Box::new(move |writer| {
         let (pieces, received) = sync_channel(PIECES_MAX);
         let check: Check = Box::new(move || {
-            guarded(|| check_snapshot(&mut Pieces { received, current: Cursor::default() }))
+            own.offer(|| guarded(|| check_snapshot(&mut Pieces { received, current: Cursor::default() })))
         });
         let tee = Tee { writer, pieces, sent: 0, check: Some(check), thread: None, error: None };
         let mut tee = BufWriter::with_capacity(PIECE_BYTES, tee);

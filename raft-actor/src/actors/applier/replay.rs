@@ -353,7 +353,8 @@ impl Replayer {
     /// Returns a view of the state that fails unless this build can read it back.
     pub fn snapshot(&mut self) -> Result<Option<SnapshotView>, String> {
         let view = guarded(|| self.machine.snapshot())?;
-        Ok(view.map(|view| with_read_back(view, self.machine.machine_type().check_snapshot)))
+        Ok(view
+            .map(|view| with_read_back(view, self.machine.machine_type().check_snapshot, Default::default())))
     }
 }
 

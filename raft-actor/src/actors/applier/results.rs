@@ -81,8 +81,9 @@ impl Results {
 
     #[cold]
     fn differs(&mut self, entry: LogId, members: &Membership) -> Result<(), StateMachineError> {
-        let recorded_by: u32 = members.announcement().map_or(0, |it| it.recorder.executable());
+        let recorded_by: Option<Recorder> = members.announcement().map(|it| it.recorder);
         self.mismatch.get_or_insert(Mismatch { entry, recorded_by });
+        let recorded_by: u32 = recorded_by.map_or(0, Recorder::executable);
         self.is_state_wrong = !self.halts;
         match self.halts {
             true => {

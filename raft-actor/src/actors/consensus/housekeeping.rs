@@ -24,8 +24,9 @@ use crate::{
     extensions::Extensions,
     message::{Housekeeping, Message},
     runtime::Slot,
+    state_machine::digest::FieldSums,
     status::StateDigest,
-    types::{NodeId, Role, Time},
+    types::{LogId, NodeId, Role, Time},
 };
 
 /// Turns.
@@ -48,7 +49,7 @@ impl Consensus {
         turns.is_requested = turns.waiting.iter().any(|job| match job {
             Job::Snapshot { .. } => !clients.snapshots.is_empty(),
             Job::Backup(..) => true,
-            Job::Digest(replies) => !replies.is_empty(),
+            Job::Digest(replies, _) => !replies.is_empty(),
         });
         turns.report(reports.digests.has_round(), raft, peers, inputs, now);
         if let Some(replies) = reports.digests.due_when_idle(turns.is_paused(), raft, now) {
@@ -85,7 +86,7 @@ impl Consensus {
                         .push((Arc::downgrade(in_use), now));
                     self.send_job(job, IfLarge::HasTurn);
                 }
-                Job::Digest(replies) => self.begin_round(replies, now),
+                Job::Digest(replies, _) => self.begin_round(replies, now),
             }
         }
     }
@@ -117,9 +118,9 @@ impl Consensus {
                 self.inputs.push(Input::SnapshotDeferred);
             }
             Job::Backup(..) => {}
-            Job::Digest(replies) => {
+            Job::Digest(replies, _) => {
                 self.reports.digests.deferred();
-                let is_repeated = self.turns.waiting.iter().any(|job| matches!(job, Job::Digest(_)));
+                let is_repeated = self.turns.waiting.iter().any(|job| matches!(job, Job::Digest(..)));
                 if replies.is_empty() && (is_repeated || !self.can_compare_in_turn()) {
                     return;
                 }
@@ -145,9 +146,9 @@ impl Consensus {
 impl Consensus {
     pub(super) fn receive_digests(&mut self, from: NodeId, extensions: &Extensions) {
         if let Some(DigestsRequest { id }) = extensions.get() {
-            let response = DigestsResponse { id, digests: self.reports.digests.recent.clone() };
-            self.peers.send(from, Message::Extension(Extensions::of(&response)));
+            self.send_digests(from, id);
         }
+        self.receive_leaders_digests(from, extensions);
         self.shutdown.digests.receive(from, extensions);
         if let (Some(check), Some(response)) = (&mut self.turns.check, extensions.get()) {
             check.receive(from, response);
@@ -157,13 +158,18 @@ impl Consensus {
     pub(super) fn digest_ended(
         &mut self,
         result: Result<StateDigest, DigestError>,
+        sums: Option<FieldSums>,
         took: Duration,
         now: Time,
     ) {
         // A failed database has a report of its own.
         let result =
             result.map_err(|error| if self.database.has_failed() { DigestError::Stopped } else { error });
+        let last: Option<LogId> = result.as_ref().ok().map(|it| it.last);
         self.reports.digests.ended(result, took, self.raft.id(), now);
+        if let Some(last) = last {
+            self.compare_with_leader(last, sums);
+        }
     }
 
     /// Returns whether one peer can lead while this leader compares its state with that of another one.
@@ -188,7 +194,8 @@ impl Consensus {
             Role::Leader => has_round || (is_needed && !self.can_compare_in_turn()),
             role => role != Role::Candidate,
         };
-        self.send_job(Job::Digest(replies), if pauses { IfLarge::Pause } else { IfLarge::Defer });
+        let job = Job::Digest(replies, self.compares_builds());
+        self.send_job(job, if pauses { IfLarge::Pause } else { IfLarge::Defer });
     }
 
     /// Asks the other followers for a digest at the same entry as this node's.

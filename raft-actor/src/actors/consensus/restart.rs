@@ -86,6 +86,9 @@ impl Consensus {
     }
 
     pub(super) fn collect_read(&mut self, read: Read) {
+        if let Some(refusal) = self.refusal_of(&read) {
+            return read.answer(Err(refusal));
+        }
         match read.consistency == Consistency::Local && self.is_behind_restart() {
             true => self.restart.held_reads.push(read),
             false => self.clients.new_reads.push(read),
@@ -161,16 +164,17 @@ impl Consensus {
     }
 
     /// The state can't drop an entry, so the node stops. Without the record, its next start follows the
-    /// leader.
+    /// leader. A storage keeps a copy of its log if it is told to remove a record, so one must exist.
     fn stop_after(&mut self, Contradiction { leader, entry }: Contradiction) {
+        self.record_applied(true);
         self.actors.log_store.send(ToLogStore::RecordApplied(LogId::ZERO));
         let (node, index, commit) = (self.raft.id(), entry.index, self.raft.commit_index());
         self.shutdown.fail(format!(
             "the cluster has lost committed entries: the leader, node {leader}, contradicts entry {index}, \
              but node {node} had seen the entries through {commit} committed; this happens if a voter runs \
              with an old copy of its data, or if a disk loses flushed data; node {node} may have the only \
-             copy of acknowledged writes, and drops them at its next start, also at an automatic one; if it \
-             is still stopped, copy its data directory first; replace it if it stops again"
+             copy of acknowledged writes, and drops them at its next start; the file storage keeps them in a \
+             directory `lost-INDEX`; replace the node if it stops again"
         ));
     }
 }

@@ -107,6 +107,7 @@ impl Archive {
         let unreadable =
             catalog.unreadable.iter().map(|(name, error)| format!("cannot read {name}: {error}"));
         let mut warnings = Vec::from_iter(unreadable);
+        warnings.extend(later_histories(&history, &catalog, &files, now));
         if history.files.is_empty() {
             warnings
                 .push("this history has no log archive, which needs the setting `log_archive`".to_owned());
@@ -294,6 +295,22 @@ async fn history_of(
         Found::Missing => Err(format!("there is no backup {name}").into()),
         Found::Unreadable(error) => Err(format!("cannot read {name}: {error}").into()),
     }
+}
+
+/// A restore begins another history. The restored file itself belongs to the abandoned one.
+fn later_histories(chosen: &History, others: &Catalog, files: &Files, now: u64) -> Vec<String> {
+    let place: String = files.destination.to_string();
+    let recency = Summary::of(chosen, &place, now).map(|it| it.recency());
+    let summaries = others.histories.iter().filter_map(|it| Summary::of(it, &place, now));
+    let describe = |later: Summary| {
+        let way: String =
+            later.newest.map_or_default(|it| format!("; for that one, pass --from {}", it.name));
+        format!(
+            "this replay follows the history from which the backup comes, also if you have restored it; the \
+             archive has a later history: {later}{way}"
+        )
+    };
+    summaries.filter(|it| Some(it.recency()) >= recency).map(describe).collect()
 }
 
 /// Every history counts, also one that can't be replayed, because it may be the one that the operator means.

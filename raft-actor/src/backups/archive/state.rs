@@ -16,6 +16,9 @@ const MARKS_MAX: usize = 100_000;
 /// Each node leaves this much time to the one before it, so that one backup serves all.
 const TURN: Duration = Duration::from_secs(3);
 
+/// During a rolling upgrade, the builds can take turns as the leader. One backup follows the last change.
+const BUILD_SETTLED: Duration = Duration::from_secs(600);
+
 /// For how many intervals the result of a survey counts.
 pub(super) const CLAIM_INTERVALS: u32 = 6;
 
@@ -67,6 +70,10 @@ pub(crate) struct State {
     pub(super) doubt: Option<Time>,
     is_broken: bool,
     wanted: Option<(Wanted, Time)>,
+    /// Where the build that computes the results has last changed.
+    build_change: Option<LogIndex>,
+    /// When to ask for a backup beyond that.
+    build_backup_at: Option<Time>,
     /// The time from one repair to the next. It doubles, because each repair copies the whole state.
     repair_pause: Duration,
     repair_pause_max: Duration,
@@ -190,10 +197,26 @@ impl State {
         self.wanted = Some((wanted, now.after(TURN * self.rank)));
     }
 
-    /// From a backup after the switch of a store on, any build can replay the archive.
-    pub(crate) fn ask_for_backup_after(&mut self, switch: LogIndex, now: Time) {
+    /// A build can replay only the entries whose results it shares, so it needs a backup from its own time.
+    pub(super) fn follow_build(&mut self, change: Option<LogIndex>, now: Time) {
+        if std::mem::replace(&mut self.build_change, change) != change {
+            self.build_backup_at = Some(now.after(BUILD_SETTLED));
+        }
+        if let Some(change) = change.filter(|_| self.build_backup_at.take_if(|at| now >= *at).is_some())
+            && self.spans_builds()
+        {
+            self.ask_for_backup_after(change, now);
+        }
+    }
+
+    fn spans_builds(&self) -> bool {
+        self.build_change > self.newest_backup
+    }
+
+    /// Asks for a backup that contains this entry, such as the switch of a store.
+    pub(crate) fn ask_for_backup_after(&mut self, entry: LogIndex, now: Time) {
         let (wanted, _) = self.wanted.get_or_insert((Wanted::default(), now.after(TURN * self.rank)));
-        wanted.index = wanted.index.max(switch);
+        wanted.index = wanted.index.max(entry);
     }
 
     pub(crate) fn wanted(&self, now: Time) -> Option<Wanted> {
@@ -218,6 +241,7 @@ impl State {
             start_seconds: self.start_ms().filter(|_| !self.has_lapsed(now)).map(|it| it.div_ceil(1000)),
             end_seconds: self.saved_ms.map(|it| it / 1000),
             has_gap: self.has_gap,
+            spans_builds: self.spans_builds(),
             last_entry: self.position(),
             unsaved_entries: self.applied.0.saturating_sub(self.position().0),
             unsaved_seconds: self.unsaved_since.map_or(0, |it| now.since(it).as_secs()),

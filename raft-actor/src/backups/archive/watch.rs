@@ -22,6 +22,7 @@ impl Archiver {
             let rank = members.nodes().filter(|node| !members.is_witness(*node) && *node < status.id).count();
             self.state().rank = rank as u32;
             self.state().follow(status.first_index.previous(), status.applied_index, now);
+            self.state().follow_build(status.build_change, now);
             if marked.0 != Some(status.applied_index) || now.since(marked.1) >= READ_TIMEOUT {
                 marked = (self.mark().await, self.runtime.now());
             }

@@ -85,7 +85,7 @@ pub(crate) struct Protocol {
     /// Set if the version is decided for several groups together. Contains the decision.
     pub(super) cluster_version: Option<u32>,
     /// Whether the state machine lacks a part of its state, because this build can't read it.
-    pub(super) is_impaired: bool,
+    pub(super) has_impairment: bool,
     /// Whether the state machine needs a snapshot from the leader before it can apply entries.
     pub(super) has_lost_state: bool,
     pub(super) failures: Failures,
@@ -218,6 +218,8 @@ pub(super) struct Following {
     pub(super) ack_due: bool,
     /// Whether the leader is known to [apply its entries first](super::leader_first).
     pub(super) leader_applies_first: bool,
+    /// The leader names its build only to a node with a mismatch.
+    pub(super) leader_build: Option<crate::receipt::Recorder>,
     /// Only for witnesses: all full voters have the log up to this index.
     pub(super) replicated_index: LogIndex,
     /// The reads that were forwarded to the leader and when, oldest first.
@@ -453,7 +455,7 @@ impl Protocol {
             identity,
             version: 1,
             cluster_version: None,
-            is_impaired: false,
+            has_impairment: false,
             has_lost_state: false,
             failures,
             leader_first: LeaderFirst::default(),
@@ -630,6 +632,7 @@ impl Protocol {
             needs_snapshots: self.needs_snapshots(),
             logs_commands: self.executes && !self.runs_requests(),
             switch: self.log.switch(),
+            build_change: self.receipts.build_change,
             ..Status::default()
         }
     }

@@ -84,7 +84,7 @@ impl Protocol {
             Input::SnapshotResumed => self.snapshot_resumed(),
             Input::SnapshotWithdrawn => self.snapshot_withdrawn(),
             Input::ClusterVersion { version } => self.cluster_version = Some(version),
-            Input::Impaired { is_impaired } => self.is_impaired = is_impaired,
+            Input::Impaired { is_impaired } => self.has_impairment = is_impaired,
             Input::ApplyFailed { failure } => self.apply_failed(failure),
             Input::StateRebuilt { was_slow } => self.state_rebuilt(was_slow),
             Input::Results { results } => self.results_computed(results),

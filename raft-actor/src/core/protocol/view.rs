@@ -53,10 +53,6 @@ impl Protocol {
         self.leadership().is_some_and(|leadership| leadership.is_heartbeat_due)
     }
 
-    pub(crate) fn is_impaired(&self) -> bool {
-        self.is_impaired
-    }
-
     /// Returns `None` unless a transfer is in progress.
     pub(crate) fn is_transfer_planned(&self) -> Option<bool> {
         Some(self.leadership()?.transfer.as_ref()?.is_planned)

@@ -19,7 +19,8 @@ impl Raft {
 
     pub(crate) fn describe_mismatch(&self, Mismatch { entry, recorded_by }: Mismatch, halts: bool) -> String {
         let (node, index) = (self.protocol.id(), entry.index);
-        let own: u32 = self.protocol.recorder().map_or(0, Recorder::executable);
+        let [own, recorded_by] =
+            [self.protocol.recorder(), recorded_by].map(|it| it.map_or(0, Recorder::executable));
         let place: String = self.protocol.group().map(|it| format!(" of group {it}")).unwrap_or_default();
         let problem = format!(
             "build {own:08x} on node {node} {OTHER_RESULT} at index {index}{place} than build \

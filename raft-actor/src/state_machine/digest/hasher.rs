@@ -110,7 +110,7 @@ fn hash_of_variant(name: &str) -> u64 {
 }
 
 /// A deeper state is an error, because a stack overflow would end the process on every node.
-const DEPTH_MAX: u32 = 1000;
+pub(super) const DEPTH_MAX: u32 = 1000;
 
 #[derive(Clone, Copy)]
 struct Hasher {

@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     entry::SnapshotView,
-    state_machine::{StateMachineError, budget::spend, comparison::check_equal, discard},
+    state_machine::{OwnCheck, StateMachineError, budget::spend, comparison::check_equal, discard},
 };
 
 /// Up to this size, a snapshot is simply buffered.
@@ -41,39 +41,59 @@ const PIECE_BYTES: usize = 33 << 20;
 /// global because `check_snapshot` receives nothing but the bytes, whose format has no place for it.
 static HAS_SOMES: Mutex<BTreeMap<TypeId, bool>> = Mutex::new(BTreeMap::new());
 
+/// Does the work of [`check`] on a decoded copy of the state, and frees it.
+type CheckCopy = Box<dyn FnOnce() -> Result<(), StateMachineError> + Send>;
+
 /// Fails unless the input decodes to the state. The flag says whether that contains a `Some(None)`.
-type Compare<'a> = &'a dyn Fn(&mut dyn Read, bool) -> Result<(), StateMachineError>;
+type Compare<'a> = &'a dyn Fn(&mut dyn Read, bool) -> Result<Option<CheckCopy>, StateMachineError>;
 
 /// Encodes and compares the state immediately. The view frees the bytes while it writes them.
-pub(crate) fn capture<T: PartialEq + Serialize + DeserializeOwned + 'static>(state: &T) -> SnapshotView {
+pub(crate) fn capture<T: PartialEq + Serialize + DeserializeOwned + Send + 'static>(
+    state: &T,
+) -> SnapshotView {
     capture_value(TypeId::of::<T>(), &|encoder| encoder.encode(state), &|it, somes| compare(state, it, somes))
 }
 
 fn capture_value(id: TypeId, state: Value<'_>, compare: Compare<'_>) -> SnapshotView {
-    let pieces = encode_pieces(id, state).and_then(|(pieces, has_somes)| {
-        compare(&mut Pieces::of(pieces.iter()), has_somes).map_err(unreadable)?;
-        Ok(pieces)
+    let own: Option<OwnCheck> = OwnCheck::take();
+    let captured = encode_pieces(id, state).and_then(|(pieces, has_somes)| {
+        let copy = compare(&mut Pieces::of(pieces.iter()), has_somes).map_err(unreadable)?;
+        Ok((own.filter(|_| pieces.len() > 1).zip(copy), pieces))
     });
     Box::new(move |writer| {
-        let pieces = pieces?;
+        let (own, pieces) = captured?;
+        check_copy(own)?;
         writer.write_all(&STATE_MARK)?;
         pieces.into_iter().try_for_each(|piece| writer.write_all(&piece))
     })
 }
 
-/// Compares the state, and then encodes it directly into the writer.
-pub(crate) fn write<T: PartialEq + Serialize + DeserializeOwned + 'static>(
-    state: &T,
-    writer: &mut dyn Write,
-) -> io::Result<()> {
-    let compare: Compare<'_> = &|input, has_somes| compare(state, input, has_somes);
-    write_value(TypeId::of::<T>(), &|encoder| encoder.encode(state), compare, writer)
+fn check_copy(own: Option<(OwnCheck, CheckCopy)>) -> io::Result<()> {
+    own.map_or(Ok(()), |(own, check)| check().map(|()| own.pass()).map_err(unreadable))
 }
 
-fn write_value(id: TypeId, state: Value<'_>, compare: Compare<'_>, writer: &mut dyn Write) -> io::Result<()> {
+/// Returns a view that compares the clone, and then encodes it directly into the writer.
+pub(crate) fn of_clone<T: PartialEq + Serialize + DeserializeOwned + Send + 'static>(
+    state: T,
+) -> SnapshotView {
+    let own: Option<OwnCheck> = OwnCheck::take();
+    Box::new(move |writer| {
+        let compare: Compare<'_> = &|input, has_somes| compare(&state, input, has_somes);
+        write_value(TypeId::of::<T>(), &|encoder| encoder.encode(&state), compare, own, writer)
+    })
+}
+
+fn write_value(
+    id: TypeId,
+    state: Value<'_>,
+    compare: Compare<'_>,
+    own: Option<OwnCheck>,
+    writer: &mut dyn Write,
+) -> io::Result<()> {
     // The second state takes the memory of the pieces that it has read.
     let (pieces, has_somes) = encode_pieces(id, state)?;
-    compare(&mut Pieces::of(pieces.into_iter()), has_somes).map_err(unreadable)?;
+    let own: Option<OwnCheck> = own.filter(|_| pieces.len() > 1);
+    check_copy(own.zip(compare(&mut Pieces::of(pieces.into_iter()), has_somes).map_err(unreadable)?))?;
     writer.write_all(&STATE_MARK)?;
     let mut failure = None;
     let encoded = encode(state, &mut |bytes| {
@@ -99,22 +119,37 @@ fn encode_pieces(id: TypeId, state: Value<'_>) -> io::Result<(Vec<Vec<u8>>, bool
     Ok((pieces, has_somes))
 }
 
-/// Compares only the values. [`check`] compares the encodings, while commands continue.
-fn compare<T: PartialEq + Serialize + DeserializeOwned>(
+/// Compares only the values. The result or [`check`] compares the encodings, while commands continue.
+fn compare<T: PartialEq + Serialize + DeserializeOwned + Send + 'static>(
     state: &T,
     input: &mut dyn Read,
     has_somes: bool,
-) -> Result<(), StateMachineError> {
-    let restored: T = if has_somes {
+) -> Result<Option<CheckCopy>, StateMachineError> {
+    let (restored, input): (T, Option<Input>) = if has_somes {
         let mut bytes = Vec::new();
         input.read_to_end(&mut bytes)?;
-        read(&bytes, DEPTH_MAX).map_err(Error::custom)?.0
+        (read(&bytes, DEPTH_MAX).map_err(Error::custom)?.0, None)
     } else {
-        decode_stream(input)?.0
+        decode_stream(input).map(|(restored, input)| (restored, Some(input)))?
     };
-    let compared = check_equal(state, &restored);
-    discard(restored);
-    Ok(compared?)
+    let copy = Copied(Some(restored));
+    copy.0.iter().try_for_each(|restored| check_equal(state, restored))?;
+    Ok(input.map(|input| -> CheckCopy { Box::new(move || copy.check(input)) }))
+}
+
+/// A copy of the state, whose `Drop` may panic.
+struct Copied<T>(Option<T>);
+
+impl<T: Serialize> Copied<T> {
+    fn check(self, input: Input) -> Result<(), StateMachineError> {
+        self.0.as_ref().map_or(Ok(()), |copy| input.compare(&|encoder| encoder.encode(copy), true))
+    }
+}
+
+impl<T> Drop for Copied<T> {
+    fn drop(&mut self) {
+        discard(self.0.take());
+    }
 }
 
 /// Reads the pieces of an encoded state, and drops each one at its end.
@@ -175,6 +210,9 @@ fn check_with(
     round_trip: RoundTrip,
     in_one_pass: fn(&mut dyn Read) -> Result<(), StateMachineError>,
 ) -> Result<(), StateMachineError> {
+    if OwnCheck::take().is_some_and(OwnCheck::has_passed) {
+        return Ok(io::copy(reader, &mut io::sink()).map(drop)?);
+    }
     let streams = HAS_SOMES.lock().unwrap_or_else(PoisonError::into_inner).get(&id) == Some(&false);
     let (limit, mut bytes) = (if streams { SMALL_BYTES as u64 } else { u64::MAX }, Vec::new());
     if reader.take(limit).read_to_end(&mut bytes)? as u64 == limit {

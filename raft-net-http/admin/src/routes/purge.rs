@@ -141,7 +141,11 @@ async fn check_nothing_is_aside(process: &Process) -> Result<(), ApiError> {
 }
 
 fn describe_leftover(data: &Path) -> Option<String> {
-    if let Some(first) = [put_aside(data, DEPTH_MAX), set_aside_beside(data)].concat().first() {
+    if let Some(copy) = find(data, DEPTH_MAX, |name| name.starts_with("lost-")).first() {
+        return Some(format!("it has a copy of a log with lost entries; delete {}", copy.display()));
+    }
+    let put_aside = find(data, DEPTH_MAX, |name| name.contains(".damaged-") || name.contains(".set-aside-"));
+    if let Some(first) = [put_aside, set_aside_beside(data)].concat().first() {
         return Some(format!(
             "a repair has put files aside, such as {}; once the node votes again, delete each `*.damaged-*` \
              and `*.set-aside-*` of its data directory",
@@ -169,14 +173,14 @@ fn set_aside_beside(data: &Path) -> Vec<PathBuf> {
 
 /// Follows symbolic links, because each of the node's directories can be one. It skips directories that it
 /// can't read, such as `lost+found`, in which the node has no files either.
-fn put_aside(directory: &Path, depth: u32) -> Vec<PathBuf> {
+fn find(directory: &Path, depth: u32, is_wanted: fn(&str) -> bool) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
-        if name.contains(".damaged-") || name.contains(".set-aside-") {
+        if is_wanted(&name) {
             found.push(entry.path());
         } else if depth > 1 && !name.starts_with('.') {
-            found.extend(put_aside(&entry.path(), depth - 1));
+            found.extend(find(&entry.path(), depth - 1, is_wanted));
         }
     }
     found
@@ -185,6 +189,13 @@ fn put_aside(directory: &Path, depth: u32) -> Vec<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_copy_of_lost_entries_is_a_leftover() {
+        let data = tempfile::tempdir().unwrap();
+        fs::create_dir_all(data.path().join("raft/lost-7")).unwrap();
+        assert!(describe_leftover(data.path()).unwrap().ends_with("raft/lost-7"));
+    }
 
     #[test]
     fn a_downloaded_backup_is_a_leftover() {

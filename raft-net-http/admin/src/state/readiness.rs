@@ -58,6 +58,10 @@ async fn read_all(process: &Process) -> Result<(), String> {
     let health = Health::of(&[(id, evidence.clone())].into());
     // This route is public, so it leaves the details to one that needs a role.
     let see_more = |problem: &str| format!("{problem}; run `raftctl health`");
+    // With shards, other nodes serve that group's reads. Between builds, a rollback must not wait for this.
+    if process.groups().is_none() && evidence.groups.values().any(|it| it.differs_within_build) {
+        return Err(see_more(Cause::Diverged.name()));
+    }
     let ignored = waiting_groups(&evidence);
     if let Some((group, cause)) = health.obstacles(id).find(|(group, _)| !ignored.contains(group)) {
         return Err(with_group(process, group, see_more(cause.name())));

@@ -162,6 +162,8 @@ impl Cluster {
         if self.tls.is_some() {
             command.arg("--certs").arg(self.processes.path(&format!("certs/node-{node}")));
         }
+        // Unlike `--trust-loopback`, this also suits the last release.
+        command.env("RAFT_INSECURE", "true");
     }
 
     fn add_etcd_flags(&self, node: usize, command: &mut Command) {

@@ -110,7 +110,9 @@ impl Cluster {
         if !self.subcommand.is_empty() {
             command.args([self.subcommand, "--insecure", "--log", "info"]);
         }
-        command.args(self.node_flags(node, self.first_members));
+        // `--insecure` includes that flag, and also suits earlier releases.
+        let flags = self.node_flags(node, self.first_members).into_iter();
+        command.args(flags.filter(|it| self.subcommand.is_empty() || it != crate::processes::TRUST_LOOPBACK));
         if let Some(witness) = self.witness {
             if witness <= self.first_members {
                 command.args(["--witnesses", &witness.to_string()]);

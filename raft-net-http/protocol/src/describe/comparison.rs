@@ -79,8 +79,8 @@ pub(crate) fn builds(comparison: &Comparison) -> Option<String> {
     let builds: Vec<String> = comparison.builds.iter().map(nodes).collect();
     (!builds.is_empty()).then(|| {
         format!(
-            "Different builds are not compared, because their states can have different fields: {}. Run \
-             `raftctl compare` when all nodes run the same executable.",
+            "Different builds are not compared in full, because their states can have different fields: {}. \
+             Run `raftctl compare` when all nodes run the same executable.",
             builds.join("; ")
         )
     })

@@ -44,6 +44,11 @@ pub struct HealthReport {
     /// An id of the executable on each node that has responded. Copies of an executable have the same id.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub builds: BTreeMap<NodeId, String>,
+    /// The groups whose states in memory have replicas of different builds. This is public only for
+    /// `raftctl`.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub groups_with_builds: BTreeSet<GroupId>,
     /// What each node that [archives its log](raft_actor::Config::log_archive) knows about the archive.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub archives: BTreeMap<NodeId, ArchiveStatus>,
@@ -151,6 +156,7 @@ impl HealthReport {
             // Evidence that was derived from statuses has no version, whatever the node runs.
             framework_versions: BTreeMap::new(),
             builds: BTreeMap::new(),
+            groups_with_builds: groups_with_builds(health, evidence),
             archives: BTreeMap::new(),
             awaited_voters: awaited.filter(|(_, nodes)| !nodes.is_empty()).collect(),
             wanted_voters: wanted.filter(|(_, count)| *count > 0).collect(),
@@ -161,6 +167,14 @@ impl HealthReport {
             missing_shards: evidence.values().flat_map(|it| &it.missing_shards).copied().collect(),
         }
     }
+}
+
+fn groups_with_builds(health: &Health, evidence: &BTreeMap<NodeId, Evidence>) -> BTreeSet<GroupId> {
+    let replicas = evidence.values().flat_map(|node| &node.groups);
+    replicas
+        .filter(|(id, it)| it.compares_builds && health.groups.contains_key(id))
+        .map(|(id, _)| *id)
+        .collect()
 }
 
 impl Cluster {

@@ -23,7 +23,7 @@ use axum::{
 use futures_util::StreamExt;
 use raft_actor::internal::{FeedHistory, actor::yield_once};
 use raft_actor_client::error::ErrorKind;
-use raft_net_http::internal::{BodyHash, LoggedIn, RequestKey, Upload};
+use raft_net_http::internal::{BodyHash, CurrentRequest, LoggedIn, Upload};
 use tokio::{runtime::Handle, sync::oneshot, task::JoinError};
 use tower_service::Service as _;
 
@@ -58,7 +58,7 @@ pub(super) async fn forward(
     let request: Request = convert_request(&request, payload)
         .map_err(|error| Error::new(ErrorKind::Invalid, format!("cannot read the request: {error}")))?;
     let (reply, response) = oneshot::channel();
-    let task = runtime.spawn(respond(router, request, RequestKey::current(), reply));
+    let task = runtime.spawn(respond(router, request, CurrentRequest::get(), reply));
     let Ok(response) = response.await else {
         if let Err(Ok(panic)) = task.await.map_err(JoinError::try_into_panic) {
             // The server reports it like the panic of an actix-web handler.
@@ -73,12 +73,12 @@ pub(super) async fn forward(
 async fn respond(
     mut router: Router,
     request: Request,
-    key: Option<Arc<RequestKey>>,
+    current: Option<Arc<CurrentRequest>>,
     mut reply: oneshot::Sender<Response>,
 ) {
     // A router is always ready, and never fails.
     let Ok(response) = tokio::select! {
-        response = RequestKey::scope(key, async { router.call(request).await }) => response,
+        response = CurrentRequest::scope(current, async { router.call(request).await }) => response,
         () = reply.closed() => return,
     };
     let (head, body) = response.into_parts();

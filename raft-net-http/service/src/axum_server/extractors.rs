@@ -10,7 +10,9 @@ use actix_web::{
 use axum::{
     RequestExt,
     body::{Body, Bytes, HttpBody},
-    extract::{DefaultBodyLimit, FromRequest, FromRequestParts, OriginalUri, Request},
+    extract::{
+        DefaultBodyLimit, FromRequest, FromRequestParts, OptionalFromRequestParts, OriginalUri, Request,
+    },
     http::{
         StatusCode,
         header::{CONTENT_LENGTH, CONTENT_TYPE},
@@ -71,6 +73,17 @@ impl<T: Sync> FromRequestParts<T> for IdempotencyKey {
     }
 }
 
+impl<T: Sync> OptionalFromRequestParts<T> for IdempotencyKey {
+    type Rejection = Error;
+
+    async fn from_request_parts(request: &mut Parts, state: &T) -> Result<Option<IdempotencyKey>, Error> {
+        if !request.headers.contains_key(IDEMPOTENCY_KEY_HEADER) {
+            return Ok(None);
+        }
+        <IdempotencyKey as FromRequestParts<T>>::from_request_parts(request, state).await.map(Some)
+    }
+}
+
 impl<S: Send + Sync, T: Serialize + DeserializeOwned> FromRequest<S> for StrictJson<T> {
     type Rejection = Response;
 
@@ -111,7 +124,7 @@ fn limited(request: Request) -> Result<Request, Error> {
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
         let status =
-            StatusCode::from_u16(self.kind().http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+            StatusCode::from_u16(self.status_code().as_u16()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let response = self.error_response();
         let retry = response.headers().get("retry-after").and_then(|it| it.to_str().ok());
         let retry = retry.map(|seconds| [("retry-after", seconds.to_owned())]);

@@ -130,7 +130,7 @@ impl<H: Send + 'static> TestNode<H> {
         let read = Sources { flags, ..Sources::default() }.read(DEFINITIONS).and_then(|mut values| {
             let settings = Settings::read(&mut values);
             // The test asks for a new cluster. As a flag, this would raise the notice `join_is_off`.
-            // No proxy stands before a test, so a login needs no certificates.
+            // No proxy stands before a test, so it needs no certificates.
             values.finish().map(|()| Settings { join: false, insecure: true, ..settings })
         });
         read.unwrap_or_else(|error| panic!("the settings of node {} are invalid: {error}", self.id))

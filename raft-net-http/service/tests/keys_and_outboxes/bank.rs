@@ -154,11 +154,19 @@ impl Raft {
 
     pub(super) async fn write_once(
         &self,
-        key: IdempotencyKey,
+        key: impl Into<Option<IdempotencyKey>>,
         user: &str,
         command: Command,
     ) -> Result<String, Error> {
         in_each_form!(self, raft => raft.write_once(key, user, command).await)
+    }
+
+    pub(super) fn without_key(&self) -> Raft {
+        match self {
+            Raft::Memory(raft) => Raft::Memory(raft.without_key()),
+            Raft::Store(raft) => Raft::Store(raft.without_key()),
+            Raft::Shards(raft) => Raft::Shards(raft.without_key()),
+        }
     }
 
     pub(super) async fn balance(&self, account: &str) -> Result<Option<u64>, Error> {

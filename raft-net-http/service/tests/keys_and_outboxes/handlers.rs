@@ -80,7 +80,7 @@ impl Handlers {
             "retryable" => {
                 while outputs.last().is_none_or(|output| output == LATER) {
                     outputs = vec![raft.write(name, Refill).await?];
-                    self.spawn_write(name, Create).await?;
+                    raft.without_key().write(name, Create).await?;
                 }
             }
             // Another worker has been faster, so the first write finds no job. Then two jobs arrive.
@@ -91,10 +91,11 @@ impl Handlers {
                         return Ok(job);
                     }
                     outputs.push(job);
-                    self.spawn_write(name, Deposit(2)).await?;
+                    raft.without_key().write(name, Deposit(2)).await?;
                 }
             }
             "spawned" => outputs.push(self.spawn_write(name, Deposit(1)).await?),
+            "unkeyed" => outputs.push(raft.without_key().write(name, Deposit(1)).await?),
             _ => outputs.push(raft.write(name, Deposit(1)).await?),
         }
         Ok(outputs.join(" "))
@@ -110,6 +111,12 @@ impl Handlers {
         let audit = self.raft.write("audit", Deposit(10)).await?;
         let key = IdempotencyKey::extract(&request).await?;
         Ok(format!("{audit} {}", self.dated(key, "ada".to_owned(), order.0).await?))
+    }
+
+    /// The plain write must not take the key of `write_once`.
+    async fn optional(self, key: Option<IdempotencyKey>, name: String) -> Result<String, Error> {
+        let first = self.raft.write(&name, Deposit(1)).await?;
+        Ok(format!("{first} {}", self.raft.write_once(key, "ada", (name, Deposit(10))).await?))
     }
 
     /// The date is random, so the command of each attempt differs.
@@ -133,7 +140,7 @@ impl Node {
         let address = settings.address.clone();
         let handlers = Handlers { raft: Raft::start(form, settings).await, is_disturbed: Arc::default() };
 
-        let [a, b, c, d] = std::array::from_fn(|_| handlers.clone());
+        let [a, b, c, d, e] = std::array::from_fn(|_| handlers.clone());
         let plain = move |name: String| a.clone().plain(name);
         let extracts = move |_: IdempotencyKey, name: String| b.clone().plain(name);
         let own = move |key: IdempotencyKey, Caller(user): Caller<String>, order: StrictJson<Order>| {
@@ -142,7 +149,9 @@ impl Node {
         let shared = move |key: IdempotencyKey, order: StrictJson<Order>| {
             d.clone().dated(key, "ben".to_owned(), order.0)
         };
+        let optional = move |key: Option<IdempotencyKey>, name: String| e.clone().optional(key, name);
         let router: Router = Router::new()
+            .route("/optional", routing::post(optional.clone()))
             .route("/plain", routing::post(plain.clone()))
             .route("/open", routing::post(plain.clone()))
             .route("/extracts", routing::post(extracts.clone()))
@@ -155,6 +164,7 @@ impl Node {
         let private = move |app: &mut web::ServiceConfig| {
             app.route("/plain", web::post().to(plain.clone()))
                 .route("/extracts", web::post().to(extracts.clone()))
+                .route("/optional", web::post().to(optional.clone()))
                 .route("/own", web::post().to(own.clone()))
                 .route("/audited", web::post().to(audited.clone()))
                 .route("/shared", web::post().to(shared.clone()));
@@ -208,7 +218,8 @@ async fn a_retry_applies_no_plain_write_twice_and_gets_no_other_output() {
         ("concurrent", Some(1), ["1 11", REUSED, "1 11"], 11),
         ("retryable", None, ["1"; 3], 1),
         ("take", None, ["job 2"; 3], 5),
-        ("spawned", None, ["1", "2", "3"], 3),
+        ("spawned", None, ["1"; 3], 1),
+        ("unkeyed", None, ["1", "2", "3"], 3),
     ];
     for form in FORMS {
         let node = Node::start(form, true).await;
@@ -238,7 +249,14 @@ async fn a_plain_write_uses_the_keys_of_its_user() {
         ["/open", "ada", "b", "tea", INVALID],
         ["/open", "", "", "tea", "3"],
         ["/extracts", "ada", "a", "tea", "4"],
-        ["/extracts", "ada", "a", "tea", "5"],
+        ["/extracts", "ada", "a", "tea", "4"],
+        ["/extracts", "ada", "c", "spawned", "1"],
+        ["/extracts", "ada", "c", "spawned", "1"],
+        ["/optional", "ada", "", "tea", "5 15"],
+        ["/optional", "ada", "", "tea", "16 26"],
+        ["/optional", "ada", "d", "tea", "27 37"],
+        ["/optional", "ada", "d", "tea", "27 37"],
+        ["/optional", "ada", "\"d", "tea", INVALID],
     ];
     for form in FORMS {
         Node::start(form, true).await.check_and_stop(&requests).await;

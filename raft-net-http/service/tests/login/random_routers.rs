@@ -34,6 +34,9 @@ const ROUTERS: u64 = 12;
 const SPELLINGS: usize = 6;
 const METHODS: [&str; 7] = ["GET", "GET", "POST", "POST", "HEAD", "DELETE", "OPTIONS"];
 const WILDCARD: &str = "{*rest}";
+/// Only actix-web has these. `{id}` also matches the digits.
+const TAIL: &str = "{tail:.+}";
+const DIGITS: &str = r"{number:\d{2}}";
 
 /// As a bearer token, the login would be an unknown token of a role, whose refusal takes a second.
 pub(super) const COOKIE: &str = "cookie: user=ada";
@@ -112,7 +115,8 @@ struct Handler {
 impl Handler {
     /// Returns a path that no narrower pattern matches.
     fn path(&self) -> String {
-        self.pattern.replace(WILDCARD, "7/8").replace("{id}", "7").replace("{team}", "7")
+        let values = [(WILDCARD, "7/8/9"), (TAIL, "7/8/9"), (DIGITS, "12"), ("{id}", "7"), ("{team}", "7")];
+        values.iter().fold(self.pattern.clone(), |path, (parameter, value)| path.replace(parameter, value))
     }
 
     fn admits(&self, setup: Setup, all: &[Handler], (method, path, who): (&str, &str, Who)) -> bool {
@@ -196,6 +200,11 @@ impl Level {
         level.draw_services(random, setup);
         // axum refuses a parameter beside a wildcard.
         let below_a = if random.bool() { "/a/{id}" } else { "/a/{*rest}" };
+        for own in [r"/r/{number:\d{2}}", "/r/{id}", "/r/{team}/{id}", "/r/{tail:.+}"] {
+            if setup != Setup::AxumWithLogin && random.bool() {
+                level.draw_routes(random, setup, own);
+            }
+        }
         for own in ["/", "/a", "/a/", "/a/b", "/b", below_a, "/{id}/b", "/{id}"] {
             if random.bool() && !(has_wildcard && own.starts_with("/{")) {
                 level.draw_routes(random, setup, own);
@@ -401,4 +410,18 @@ async fn in_axum_each_private_handler_runs_only_with_the_login() {
     for seed in 0..ROUTERS {
         check(Setup::AxumWithLogin, seed).await;
     }
+}
+
+/// In random routers, a private pattern precedes the broader ones. Here, the broader one has another method.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_open_route_with_a_regex_serves_beside_a_private_method() {
+    let open = r"/rooms/{id:\d+}";
+    let node = Single::start(&[]).await;
+    let raft = node.raft.clone().with_login(only_ada().with_anonymous("GET", open));
+    let raft = raft.with_open_routes(move |app| _ = app.route(open, web::get().to(async || "open")));
+    tokio::spawn(raft.serve(|app| _ = app.route("/rooms/{room}", web::delete().to(async || "private"))));
+    let send = |request, headers| exchange(connect(&node.address), request, headers, "");
+    assert_eq!([&[][..], &[COOKIE]].map(|it| send("GET /rooms/12", it).body), ["open"; 2]);
+    assert_eq!(send("DELETE /rooms/12", &[COOKIE]).body, "private");
+    assert_eq!(send("DELETE /rooms/12", &[]).status, 401);
 }

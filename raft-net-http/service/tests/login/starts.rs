@@ -1,4 +1,4 @@
-//! The settings and routes with which a node that checks its callers starts.
+//! The settings and routes with which a node starts.
 
 use std::{net::TcpStream, process::ExitCode};
 
@@ -27,22 +27,27 @@ async fn starts(framework: Framework, flags: &[(&str, &str)], change: Change) ->
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_checks_callers_needs_certificates_or_tokens_and_a_port_for_peers() {
+async fn a_node_needs_credentials_unless_it_trusts_loopback() {
     let directory = tempfile::tempdir().unwrap();
     let certs = create_certificates(directory.path());
     let (tokens, _) = token_file(directory.path(), CallerRole::Operator);
-    let changes: [Change; 3] =
-        [|raft| raft, |raft| raft.with_login(only_ada()), |raft| raft.with_public_routes("/add")];
+    let changes: [Change; 2] = [|raft| raft, |raft| raft.with_login(only_ada())];
     for (names, expected) in [
-        (&[][..], [true, false, false]),
-        (&["peer_address"], [true, false, false]),
-        (&["tokens"], [false; 3]),
-        (&["tokens", "peer_address"], [true; 3]),
-        (&["certs"], [true; 3]),
+        (&[][..], false),
+        (&["peer_address"], false),
+        (&["tokens"], false),
+        (&["tokens", "peer_address"], true),
+        (&["certs"], true),
+        (&["trust_loopback"], true),
     ] {
-        for (number, (change, expected)) in changes.into_iter().zip(expected).enumerate() {
+        for (number, change) in changes.into_iter().enumerate() {
             let peers = crate::ports::reserve().to_string();
-            let mut flags = vec![("certs", &*certs), ("tokens", &tokens), ("peer_address", &peers)];
+            let mut flags = vec![
+                ("certs", &*certs),
+                ("tokens", &tokens),
+                ("peer_address", &peers),
+                ("trust_loopback", "true"),
+            ];
             flags.retain(|(name, _)| names.contains(name));
             flags.push(("insecure", "false"));
             assert_eq!(starts(Framework::Actix, &flags, change).await, expected, "{names:?} {number}");

@@ -7,7 +7,7 @@ use raft_service::{
     web,
 };
 
-use super::{await_notice, post, serving};
+use super::{await_notice, post, serving, status};
 use crate::support::{Counters, Single, add};
 
 type Raft = Service<Counters>;
@@ -80,7 +80,31 @@ async fn a_second_command_of_one_request_fails() {
         await_notice(address, "sessions_are_shared");
         let refusal = post(address, "/numbered", &["idempotency-key: k"], "");
         assert!(refusal.status == 400 && refusal.body.contains("have no owner"), "{refusal:?}");
-        assert_eq!(post(address, "/spawned", &["idempotency-key: k"], "").body, "3");
+        assert_eq!(post(address, "/spawned", &["idempotency-key: k"], "").status, 400);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_spawned_write_that_cannot_find_its_key_raises_a_notice() {
+    async fn cloned(raft: Raft) -> Result<String, Error> {
+        Ok(tokio::spawn(async move { raft.write(add("a", 1)).await }).await.unwrap()?.to_string())
+    }
+    async fn shared(raft: web::Data<Raft>) -> Result<String, Error> {
+        Ok(tokio::spawn(async move { raft.write(add("b", 1)).await }).await.unwrap()?.to_string())
+    }
+    let node = Single::start(&[]).await;
+    let data = web::Data::new(node.raft.clone());
+    let routes = move |app: &mut web::ServiceConfig| {
+        app.app_data(data.clone())
+            .route("/cloned", web::post().to(cloned))
+            .route("/shared", web::post().to(shared));
+    };
+    serving(node.raft.clone(), routes, |address| {
+        assert_eq!([(); 2].map(|()| post(address, "/cloned", &["idempotency-key: k"], "").body), ["1"; 2]);
+        assert_eq!(post(address, "/shared", &[], "").body, "1");
+        assert!(!status(address).contains("key_is_ignored"));
+        assert_eq!(post(address, "/shared", &["idempotency-key: l"], "").body, "2");
         await_notice(address, "key_is_ignored");
     })
     .await;

@@ -168,6 +168,14 @@ async fn an_empty_start_and_two_restores_with_one_id_are_four_histories() {
     for (name, start) in ["a", "b", "c", "d"].iter().zip(&starts) {
         let lines = house::<Price>().run(&["replay", &backups, "--from", start]).unwrap();
         assert_eq!(results(&lines), json!([null, null, name]));
+        let summary =
+            house::<Price>().run_with(&["replay", &backups, "--from", start], &mut Vec::new()).unwrap();
+        let names_last = summary.contains(&format!("pass --from {}", starts[3].rsplit('/').next().unwrap()));
+        assert_eq!(
+            (summary.contains("a later history"), names_last),
+            (*name != "d", *name != "d"),
+            "{summary}"
+        );
     }
 }
 

@@ -85,8 +85,7 @@ fn pages_are_bounded_and_raftctl_follows_them() {
     };
     let first: Value = page(json!({ "table": "users" })).json();
     assert_eq!(first["lines"].as_array().unwrap().len(), 1000);
-    let outside: Value = page(json!({ "table": "users", "prefix": ["5"], "after": first["next"] })).json();
-    assert_eq!(outside, json!({ "lines": [], "next": null }));
+    assert_eq!(page(json!({ "table": "users", "prefix": ["5"], "after": first["next"] })).status, 400);
 
     for id in 0..5 {
         site.write(json!({ "Record": ["acme", id, "x".repeat(300_000)] }));
@@ -98,6 +97,7 @@ fn pages_are_bounded_and_raftctl_follows_them() {
         (json!({ "table": "users", "limit": 1001 }), "`limit` must be from 1 to 1000"),
         (json!({ "table": "users", "limit": 0 }), "`limit` must be from 1 to 1000"),
         (json!({ "table": "users", "after": "?" }), "the cursor is malformed"),
+        (json!({ "table": "users", "after": "null" }), "the cursor is malformed"),
         (json!({ "table": "users", "where": 1 }), "unknown field `where`"),
         (Value::Null, "the request needs a body"),
     ] {

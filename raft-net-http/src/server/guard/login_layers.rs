@@ -1,6 +1,6 @@
 //! The middleware of a server with a login.
 
-use std::{sync::Arc, time::Duration};
+use std::{rc::Rc, sync::Arc, time::Duration};
 
 use actix_web::{
     Error, HttpMessage, HttpRequest,
@@ -22,11 +22,14 @@ use super::{
     login::LoginGate,
     open::{OnlyOpen, steer},
     public::PublicPaths,
-    request_key::RequestKey,
+    request_key::in_scope,
     revocation,
     routes::declared_role,
 };
-use crate::common::{close_after::close_after, failure::Refusal};
+use crate::{
+    common::{close_after::close_after, failure::Refusal},
+    peer::endpoint::Endpoint,
+};
 
 /// How often a request in progress passes the login again.
 const RECHECK_EVERY: Duration = Duration::from_secs(60);
@@ -77,13 +80,17 @@ pub(crate) async fn require_login<B: MessageBody + 'static>(
 }
 
 /// The last step before the router, on every server.
-pub(crate) fn enter<S: Service<ServiceRequest>>(
+pub(crate) fn enter<S, B>(
     request: ServiceRequest,
     service: &S,
-) -> impl Future<Output = Result<S::Response, S::Error>> + use<S> {
+    endpoint: &Rc<Endpoint>,
+) -> impl Future<Output = Result<ServiceResponse<B>, Error>> + use<S, B>
+where
+    S: Service<ServiceRequest, Response = ServiceResponse<B>, Error = Error>,
+{
     let checked: &HttpRequest = request.request();
     steer(checked, || declared_role(checked, CallerRole::Client) != Some(CallerRole::Client));
-    RequestKey::scope(RequestKey::of(checked), service.call(request))
+    in_scope(request, service, endpoint)
 }
 
 /// This is outside all other middleware, so that a page can also read their refusals.

@@ -52,7 +52,7 @@ pub(super) struct OpenRoute<'a> {
 }
 
 impl<'a> OpenRoute<'a> {
-    /// Returns `None` if a private route is more specific, as `/rooms/mine` is beside `/rooms/{id}`.
+    /// Returns `None` if a private route can be more specific, as `/rooms/mine` is beside `/rooms/{id}`.
     pub(super) fn of(request: &'a HttpRequest) -> Option<OpenRoute<'a>> {
         // The router matches the decoded path.
         let (map, path) = (request.resource_map(), request.match_info().as_str());
@@ -60,22 +60,44 @@ impl<'a> OpenRoute<'a> {
         let listed: String = format!("{LISTED}{path}");
         let pattern: String = map.match_pattern(&listed)?.strip_prefix(LISTED)?.to_owned();
         let private: Option<String> = map.match_pattern(path);
-        let is_as_general =
-            || private.as_ref() == Some(&pattern) || private == map.match_pattern(&any_path(&pattern));
-        let wins: bool = private.is_none() || is_as_general();
+        let wins: bool = private.as_ref().is_none_or(|private| covers(private, &pattern));
         let is_shared: bool = private.is_some() || pattern.is_empty() || pattern.contains(WILDCARDS);
         wins.then(|| OpenRoute { pattern, name: map.match_name(&listed), is_shared })
     }
 }
 
-/// Returns a path of this pattern that no narrower pattern is likely to match.
-fn any_path(pattern: &str) -> String {
-    let segments = pattern.split('/').map(|segment| match segment.contains('{') {
-        true if segment.contains(WILDCARDS) => "~/~",
-        true => "~",
-        false => segment,
-    });
-    Vec::from_iter(segments).join("/")
+/// Returns whether each segment of a private pattern is at least as general as that of an open one. In doubt,
+/// the private route wins, which gives status 401 and no wrong 200.
+fn covers(private: &str, open: &str) -> bool {
+    let is_tail = |segment: &str| ["{:.*}", "{:.+}", "{}*"].contains(&segment);
+    let mut open = segments(open).into_iter();
+    for private in segments(private) {
+        match open.next() {
+            Some(_) if is_tail(&private) => return true,
+            Some(open) if open == private || (private == "{}" && !is_tail(&open)) => {}
+            _ => return false,
+        }
+    }
+    // Both match the path, so a shorter private pattern is the prefix of a service.
+    true
+}
+
+/// Splits a pattern at the slashes outside of braces, and removes the names of its parameters.
+fn segments(pattern: &str) -> Vec<String> {
+    let (mut all, mut last) = (Vec::new(), String::new());
+    let (mut depth, mut is_name): (usize, bool) = (0, false);
+    for letter in pattern.chars() {
+        is_name &= !":}".contains(letter);
+        match letter {
+            '/' if depth == 0 => all.push(std::mem::take(&mut last)),
+            _ if is_name => {}
+            _ => last.push(letter),
+        }
+        is_name |= letter == '{' && depth == 0;
+        depth = (depth + usize::from(letter == '{')).saturating_sub(usize::from(letter == '}'));
+    }
+    all.push(last);
+    all
 }
 
 /// Returns the name of the route that a request probably means, if that name can declare a role.

@@ -28,6 +28,8 @@ pub(crate) struct LogScrubber<L> {
     /// The last segment of the current pass. Without it, a pass over a growing log would never end.
     last_segment_id: Option<u64>,
     is_damaged: bool,
+    /// A node stops after it has copied its lost entries, so only an earlier run can have left a copy.
+    may_have_lost: bool,
     checks: u64,
 }
 
@@ -49,12 +51,16 @@ impl<L: StoreAccess> Scrubber for LogScrubber<L> {
     fn check(&mut self, mut bytes_max: u64) -> Result<Findings, StorageError> {
         self.checks += 1;
         let retries = self.checks.is_multiple_of(RETRY_EVERY);
-        let is_free = !self.is_damaged;
+        let (is_free, may_have_lost) = (!self.is_damaged, self.may_have_lost);
         let check = move |store: &mut Store| {
             store.live_files.check_all()?;
-            Ok((store.check_space(retries), store.suspect.take_if(|_| is_free)))
+            let lost: Option<String> = may_have_lost.then(|| store.lost_entries()).flatten();
+            Ok((store.check_space(retries), store.suspect.take_if(|_| is_free), lost))
         };
-        let (mut findings, suspect) = self.log.with_store(check)?.unwrap_or_default();
+        let (mut findings, suspect, lost) = self.log.with_store(check)?.unwrap_or_default();
+        self.may_have_lost = lost.is_some();
+        findings.warning =
+            lost.into_iter().chain(findings.warning).reduce(|lost, it| format!("{lost}; also, {it}"));
         if let Some(id) = suspect {
             // The node can't restart with this segment, so the rate limit does not apply.
             (self.cursor, self.last_segment_id, bytes_max) = (Cursor::start_of(id), Some(id), u64::MAX);
@@ -69,7 +75,14 @@ impl<L: StoreAccess> Scrubber for LogScrubber<L> {
 
 impl<L: StoreAccess> LogScrubber<L> {
     pub(crate) fn new(log: L) -> LogScrubber<L> {
-        LogScrubber { log, cursor: Cursor::default(), last_segment_id: None, is_damaged: false, checks: 0 }
+        LogScrubber {
+            log,
+            cursor: Cursor::default(),
+            last_segment_id: None,
+            is_damaged: false,
+            may_have_lost: true,
+            checks: 0,
+        }
     }
 
     /// Verifies frames of one segment, or ends the pass.

@@ -88,6 +88,16 @@ impl Screening {
         self.peers.get(&peer) == Some(&Build::Other)
     }
 
+    pub(crate) fn knows_other_build(&self) -> bool {
+        self.peers.values().any(|it| *it == Build::Other)
+    }
+
+    /// Also counts a member that has just connected, and has not named its build yet.
+    pub(crate) fn may_have_other_build(&self, raft: &Raft, peers: &Peers) -> bool {
+        let is_new = |node: NodeId| !self.peers.contains_key(&node) && !peers.unreachable().contains(&node);
+        self.is_active && Self::members(raft).any(|node| self.has_other_build(node) || is_new(node))
+    }
+
     /// Called when a connection opens or breaks, because the peer may have restarted with another build.
     pub(crate) fn forget(&mut self, peer: NodeId) {
         self.peers.remove(&peer);

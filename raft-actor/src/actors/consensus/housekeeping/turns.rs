@@ -107,7 +107,7 @@ impl Turns {
         if self.waiting.is_empty() {
             (self.waiting_since, self.last_response, self.is_granted) = (now, now, false);
         }
-        if matches!(job, Job::Digest(_)) {
+        if matches!(job, Job::Digest(..)) {
             // The followers pause at the same entry, and have not reported that yet.
             self.no_transfer_before = self.no_transfer_before.max(now.after(self.timeout));
         }

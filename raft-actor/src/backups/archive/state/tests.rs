@@ -169,3 +169,18 @@ fn a_backup_from_before_the_archive_is_no_gap() {
     scene.at(1, 90);
     assert_eq!(scene.report(), (Some(50), false));
 }
+
+#[test]
+fn one_backup_follows_the_last_change_of_the_build() {
+    let mut scene = Scene::new();
+    let mut at = |minutes: u32, change: u64, backup: Option<u64>| {
+        backup.into_iter().for_each(|index| scene.save_backup(index));
+        scene.state.follow_build(Some(LogIndex(change)), time(minutes));
+        let wanted = scene.at(minutes, 90);
+        scene.end_attempt(minutes, true);
+        (wanted, scene.state.status(time(minutes)).spans_builds)
+    };
+    assert_eq!([at(1, 60, None), at(9, 70, None), at(18, 70, None)], [((None, false), true); 3]);
+    assert_eq!([at(19, 70, None), at(20, 70, Some(80))], [((Some(70), false), true), ((None, false), false)]);
+    assert_eq!([at(21, 85, Some(90)), at(40, 85, None)], [((None, false), false); 2]);
+}

@@ -16,7 +16,7 @@ use crate::{
         Membership,
         decision::{ApplyFailure, Decision, Verdict},
     },
-    receipt::Mismatch,
+    receipt::{Mismatch, Recorder},
     types::{LogId, LogIndex, Term, Time},
 };
 
@@ -26,6 +26,9 @@ pub(super) struct Failures {
     pub(super) halt: Option<(ApplyFailure, Time)>,
     /// The first entry with another result than its receipt. The state machine halts there if it can.
     pub(super) mismatch: Option<Mismatch>,
+    /// Whether the snapshot of another build has replaced a mismatch. The next one would halt the other nodes
+    /// if this build led.
+    is_refuted: bool,
     /// Whether the applier reads the latest snapshot and the entries after it.
     pub(super) is_rebuilding: bool,
     /// The node may have applied the entries through this one in an earlier run.
@@ -102,12 +105,25 @@ impl Protocol {
         self.failures.mismatch
     }
 
-    /// Returns whether a mismatch keeps this node from leading, and a snapshot would not help. The leader
-    /// that has recorded the entry would cause the next mismatch, and so copy its state again and again. But
-    /// a halted node compacts no log, so it takes that snapshot before its disk is full.
+    /// Returns whether a mismatch keeps this node from leading, and from asking for a snapshot. A snapshot of
+    /// the build that has recorded the entry would only hide the mismatch, whichever node leads. But a halted
+    /// node compacts no log, so it takes that snapshot before its disk is full.
     pub(super) fn is_blocked_by_mismatch(&self) -> bool {
-        let stays = |it: Mismatch| it.entry.term == self.term() && !self.space.is_short;
+        let stays = |it: Mismatch| {
+            let has_other_leader: bool =
+                self.leader_build().is_some() && self.leader_build() != it.recorded_by;
+            !(has_other_leader || self.space.is_short || self.logs_rows())
+        };
         !self.has_lost_state && self.mismatch().is_some_and(|it| self.halt().is_none() || stays(it))
+    }
+
+    fn leader_build(&self) -> Option<Recorder> {
+        if self.leadership().is_some() { self.recorder() } else { self.following.leader_build }
+    }
+
+    /// Returns whether this node should lead only if no other node can.
+    pub(crate) fn is_impaired(&self) -> bool {
+        self.has_impairment || (self.failures.is_refuted && !self.logs_rows())
     }
 
     pub(super) fn halted_at(&self) -> Option<LogIndex> {
@@ -208,7 +224,9 @@ impl Protocol {
     /// Called when the applier has restored the leader's snapshot.
     pub(super) fn state_replaced(&mut self, snapshot: &SnapshotMeta) {
         let loaded = snapshot.membership.decided_at();
-        self.failures = Failures { loaded, ..Failures::after_start(self.failures.earlier_runs) };
+        let is_refuted: bool =
+            self.failures.is_refuted || (self.mismatch().is_some() && self.leader_build() != self.recorder());
+        self.failures = Failures { loaded, is_refuted, ..Failures::after_start(self.failures.earlier_runs) };
         self.follow_announcement_in(&snapshot.membership);
     }
 

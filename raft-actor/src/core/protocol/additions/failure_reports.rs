@@ -108,6 +108,7 @@ impl Protocol {
         let (term, progress) = (self.term(), extensions.get::<ApplyProgress>());
         if extensions.get::<Inquiry>().is_some_and(|it| it.term == term && self.leader == Some(from)) {
             self.following.leader_applies_first = progress.is_some() && !self.membership().is_witness(from);
+            self.following.leader_build = extensions.get().or(self.following.leader_build);
             if progress.as_ref().is_some_and(|it| it.is_waiting) {
                 self.reported.leader_waits_until = self.now.after(self.config.election_timeout_min);
             }
@@ -177,6 +178,8 @@ impl Protocol {
         extensions.set(self.receipts.is_in_node.then_some(&Upgraded));
         extensions.set(self.allows_switch().then_some(&AllowsSwitch));
         extensions.set(self.mismatch().map(|_| &HasMismatch));
+        extensions
+            .set(self.recorder().filter(|_| self.peer(to).is_some_and(Progress::has_mismatch)).as_ref());
         self.effects.push(Effect::Send { to, message: Message::Extension(extensions) });
     }
 

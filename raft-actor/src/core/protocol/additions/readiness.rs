@@ -102,7 +102,7 @@ impl Protocol {
             return Readiness::blocked(version);
         }
         match self.needed_snapshot().filter(|_| self.is_new_enough()) {
-            None if self.is_impaired => Readiness::impaired(version),
+            None if self.is_impaired() => Readiness::impaired(version),
             None if self.is_behind(self.now) => Readiness::behind(version),
             needs_snapshot => Readiness { version, needs_snapshot },
         }
@@ -111,7 +111,7 @@ impl Protocol {
     /// Returns whether a peer reports a state that can serve. One undecodable row impairs all nodes, so an
     /// impaired leader demands no more than it has. It could otherwise neither hand over nor add a voter.
     pub(super) fn reports_usable_state(&self, peer: &Progress) -> bool {
-        peer.readiness.needs_snapshot.is_none() || (self.is_impaired && peer.readiness.is_impaired())
+        peer.readiness.needs_snapshot.is_none() || (self.is_impaired() && peer.readiness.is_impaired())
     }
 
     /// If this node leads, and all members that apply commands can apply a newer version, puts that version

@@ -36,6 +36,9 @@ pub(super) struct Receipts {
     held: Option<LogId>,
     /// The last entry that was searched for receipts.
     searched: LogId,
+    /// The build of the last announcement, and the index at which it has followed another one in this run.
+    announced: Option<Recorder>,
+    pub(super) build_change: Option<LogIndex>,
     /// Whether the search has reached the end of the log.
     is_exhausted: bool,
 }
@@ -163,6 +166,9 @@ impl Protocol {
     }
 
     fn follow_announcement(&mut self, Announcement { id, recorder }: Announcement) {
+        if self.receipts.announced.replace(recorder).is_some_and(|before| before != recorder) {
+            self.receipts.build_change = Some(id.index);
+        }
         if !self.receipts.is_accepted && self.receipts.own.is_some_and(|own| own.checks(recorder)) {
             let oldest: Term = self.log_id_at(self.applied_index).term;
             self.receipts.checked.retain(|term, _| *term >= oldest);

@@ -17,7 +17,7 @@ use crate::{
     linearizability::revisions_are_in_order,
     simulation::{Chance, EXACTLY_ONCE, LINEARIZABLE, coverage, engine::Process},
 };
-use raft_actor::{Consistency, WriteError};
+use raft_actor::{Consistency, WriteError, runtime::timeout};
 
 const CLIENTS: u64 = 3;
 
@@ -104,14 +104,26 @@ impl Cluster<'_> {
     pub(super) async fn serves(&self, servers: &[Server], writes: bool) -> Result<(), String> {
         let server =
             servers.get(self.runtime.random() as usize % servers.len().max(1)).ok_or("no node runs")?;
+        let reader: Server = self.reader_for(server).await;
         let check = async |key| {
-            if !self.read(server, key, Consistency::Linearizable).await {
-                return Err(format!("reads fail on node {}", server.id()));
+            if !self.read(&reader, key, Consistency::Linearizable).await {
+                return Err(format!("reads fail on node {}", reader.id()));
             }
             let works = !writes || self.write(server, key, 0).await;
             works.then_some(()).ok_or_else(|| format!("writes fail on node {}", server.id()))
         };
         join_all((0..KEYS).map(check)).await.into_iter().collect()
+    }
+
+    /// A follower that differs from its leader refuses reads, so the leader must serve them.
+    pub(super) async fn reader_for(&self, server: &Server) -> Server {
+        let status = timeout(&*self.runtime, Duration::from_secs(1), server.main.status()).await;
+        match status.and_then(|it| it.differs_from_leader.and(it.leader)) {
+            Some(leader) if self.view().await.differ(server.main.group(), [server.id(), leader]) => {
+                self.servers().into_iter().find(|it| it.id() == leader).unwrap_or_else(|| server.clone())
+            }
+            _ => server.clone(),
+        }
     }
 
     /// Reads every key on every node, and checks all responses so far. A lost write lowers a revision.

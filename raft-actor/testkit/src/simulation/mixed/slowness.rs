@@ -120,7 +120,8 @@ impl Cluster<'_> {
             let works = match number {
                 0 => self.write_padded(server, 0, slow(time)).await,
                 _ => {
-                    let read = self.read(server, 0, Consistency::Linearizable);
+                    let reader = self.reader_for(server).await;
+                    let read = self.read(&reader, 0, Consistency::Linearizable);
                     join(read, self.write(server, 0, 0)).await == (true, true)
                 }
             };
