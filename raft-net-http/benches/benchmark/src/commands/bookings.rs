@@ -83,8 +83,8 @@ fn script(reads_percent: u32, hold_seconds: u32) -> String {
     format!("local customers, reads, hold_seconds = {CUSTOMERS}, {reads_percent}, {hold_seconds}\n{requests}")
 }
 
-fn start(executable: &Path) -> Result<Cluster> {
-    let cluster = Cluster::started(&Program::Booking(executable.to_owned()), "")?;
+pub(super) fn start(executable: &Path, flags: &str) -> Result<Cluster> {
+    let cluster = Cluster::started(&Program::Booking(executable.to_owned()), flags)?;
     cluster.retry(|| cluster.http(1).post_json("/raft/v1/init", &json!({})))?;
     // The indexes begin with their version, just after the creation.
     cluster.retry(|| cluster.http(1).get("/rooms/a/availability?from=0&to=1"))?;
@@ -110,7 +110,7 @@ impl Bookings {
     pub fn run(&self, rounds: Rounds) -> Result {
         if let Some(minutes) = self.minutes {
             let [executable] = &self.booking[..] else { return Err("a soak takes one `--booking`".into()) };
-            return soak::run(start(executable)?, &script(0, 60), minutes, self.rate);
+            return soak::run(start(executable, "")?, &script(0, 60), minutes, self.rate);
         }
         let mut sides = Vec::from_iter((self.only != Some(System::RaftActor)).then_some(Side::Postgres));
         for path in self.booking.iter().filter(|_| self.only != Some(System::Postgres)) {
@@ -124,7 +124,7 @@ impl Bookings {
         }
         rounds.compare(&sides, async |side| match side {
             Side::Postgres => self.measure_postgres().await,
-            Side::Ours { executable, .. } => self.measure_ours(&start(executable)?),
+            Side::Ours { executable, .. } => self.measure_ours(&start(executable, "")?),
         })
     }
 

@@ -2,6 +2,8 @@
 //!
 //! The command starts itself again under callgrind, which then also runs the nodes.
 
+mod booking;
+
 use std::{
     env, fs,
     path::{Path, PathBuf},
@@ -36,6 +38,17 @@ const SETTINGS: &str = "--heartbeat-interval-ms 1000 --election-timeout-min-ms 4
 /// Names the directory for the profiles, in a process under callgrind.
 const PROFILES: &str = "BENCHMARK_PROFILES";
 
+/// The functions of glibc and mimalloc that Rust calls.
+const ALLOCATORS: [&str; 7] = [
+    "malloc",
+    "calloc",
+    "realloc",
+    "posix_memalign",
+    "mi_malloc_aligned",
+    "mi_zalloc_aligned",
+    "mi_realloc_aligned",
+];
+
 const WAVES: u32 = 32;
 const KEYS: u32 = 2048;
 
@@ -44,6 +57,9 @@ pub struct Counts {
     /// Numbers of data groups. 0 is a cluster without shards
     #[arg(long, value_delimiter = ',', default_value = "0,1")]
     groups: Vec<u32>,
+    /// Count a read and a write of this booking service instead. Repeat it to compare several builds
+    #[arg(long, conflicts_with_all = ["groups", "in_flight", "instructions_max", "allocations_max"])]
+    booking: Vec<String>,
     /// Number of concurrent writes
     #[arg(long, value_parser = positive(), default_value_t = 256)]
     in_flight: u32,
@@ -61,7 +77,11 @@ pub struct Counts {
 impl Counts {
     pub fn run(&self, rounds: Rounds) -> Result {
         if let Some(profiles) = env::var_os(PROFILES) {
-            return rounds.compare(&self.groups, async |groups| self.count(*groups, profiles.as_ref()).await);
+            let profiles: &Path = profiles.as_ref();
+            return match self.booking.is_empty() {
+                true => rounds.compare(&self.groups, async |groups| self.count(*groups, profiles).await),
+                false => rounds.compare(&self.booking, async |path| booking::count(path.as_ref(), profiles)),
+            };
         }
         let temporary = tempfile::tempdir()?;
         let profiles = self.profiles.as_deref().unwrap_or(temporary.path());
@@ -93,14 +113,7 @@ impl Counts {
         command(&processes, "instrumentation off")?;
         load.check_applied(&cluster).await?;
 
-        let (writes, mut instructions, mut allocations) = (f64::from(WAVES * self.in_flight), 0.0, 0.0);
-        for process in processes {
-            let dumps = (1..).map(|number| profiles.join(format!("{process}.{number}")));
-            let dump = dumps.take_while(|it| it.exists()).last().ok_or("callgrind has written no profile")?;
-            let totals = totals(&fs::read_to_string(dump)?).ok_or("a profile has no counts")?;
-            instructions += totals.0 / writes;
-            allocations += totals.1 / writes;
-        }
+        let (instructions, allocations) = per_request(&processes, profiles, WAVES * self.in_flight)?;
         if instructions > self.instructions_max || allocations > self.allocations_max {
             let counts = format!("{instructions:.0} instructions and {allocations:.1} allocations");
             return Err(format!("a write needs {counts}, which exceeds a limit").into());
@@ -164,12 +177,25 @@ fn command(processes: &[u32], words: &str) -> Result {
     Ok(())
 }
 
+/// Returns the instructions and the allocations in the last profiles of these processes, per request.
+fn per_request(processes: &[u32], profiles: &Path, requests: u32) -> Result<(f64, f64)> {
+    let (mut instructions, mut allocations) = (0.0, 0.0);
+    for process in processes {
+        let dumps = (1..).map(|number| profiles.join(format!("{process}.{number}")));
+        let dump = dumps.take_while(|it| it.exists()).last().ok_or("callgrind has written no profile")?;
+        let totals = totals(&fs::read_to_string(dump)?).ok_or("a profile has no counts")?;
+        instructions += totals.0 / f64::from(requests);
+        allocations += totals.1 / f64::from(requests);
+    }
+    Ok((instructions, allocations))
+}
+
 /// Returns the instructions and the allocations in a profile.
 fn totals(profile: &str) -> Option<(f64, f64)> {
     let instructions = profile.lines().find_map(|line| line.strip_prefix("totals: "))?.parse().ok()?;
     let mut allocations = 0.0;
     for (function, calls) in profile.lines().zip(profile.lines().skip(1)) {
-        if ["cfn=malloc", "cfn=calloc", "cfn=realloc", "cfn=posix_memalign"].contains(&function) {
+        if function.strip_prefix("cfn=").is_some_and(|name| ALLOCATORS.contains(&name)) {
             allocations += calls.strip_prefix("calls=")?.split(' ').next()?.parse::<f64>().ok()?;
         }
     }

@@ -105,15 +105,18 @@ async fn mine(
     headers: HeaderMap,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page>, StatusCode> {
-    let (user, after, limit) = (app.user(&headers)?, paging.after.unwrap_or(0), paging.limit.unwrap_or(20));
+    let (user, limit) = (app.user(&headers)?, paging.limit.unwrap_or(20));
     require((1..=100).contains(&limit))?;
-    // With the limit as a parameter, PostgreSQL can plan each execution again.
+    // With the limit or the position as a parameter, PostgreSQL can plan each execution again.
+    let (position, end) = (if paging.after.is_some() { "AND id > $2" } else { "" }, limit + 1);
     let text = format!(
         "SELECT id, room, starts, ends, paid FROM bookings
-         WHERE customer = $1 AND id > $2 ORDER BY id LIMIT {}",
-        limit + 1
+         WHERE customer = $1 {position} ORDER BY id LIMIT {end}"
     );
-    let rows = app.query(&text, &[user, &after]).await?;
+    let rows = match &paging.after {
+        Some(after) => app.query(&text, &[user, after]).await?,
+        None => app.query(&text, &[user]).await?,
+    };
     let items = Vec::from_iter(rows.iter().take(limit as usize).map(|row| Booking {
         id: row.get(0),
         customer: user.clone(),
