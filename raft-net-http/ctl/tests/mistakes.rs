@@ -156,7 +156,9 @@ fn health_compares_the_states_of_different_builds() {
     nodes.run(3, SerdeMachine::new(Account::<2>(90)));
     nodes.wait_until("a healthy cluster", |cluster| cluster.is_healthy);
     let (code, text) = failure(&nodes, &["health", "--ignore-warnings"]);
-    assert!(code == 10 && text.contains("differs from that of node "), "{text}");
+    assert!(code == 10 && text.contains(" 3 differ at index "), "{text}");
+    // The leader can have the changed rule, so the advice names no node to replace.
+    assert!(text.contains("member replace OLD_ID "), "{text}");
     for node in 1..=3 {
         assert!(nodes.send(node, "GET /readyz", "host: localhost\r\n", "").contains("200 OK"));
     }
