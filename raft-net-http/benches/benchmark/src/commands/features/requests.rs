@@ -131,7 +131,7 @@ impl Rates<'_> {
         (last.queue, last.events[0].subject) = (Some(queue), LAST_SUBJECT.into());
         let rate = self.rate(leader, IN_FLIGHT, Script { queue: Some(queue), ..Script::WRITE })?;
         let (ended, seconds) = (Instant::now(), f64::from(self.seconds));
-        while client.write(Command::Record(last.clone())).await?.is_none() {}
+        client.write(Command::Record(last)).await?;
         wait_for_last(self.cluster).await?;
         Ok(rate * seconds / (seconds + ended.elapsed().as_secs_f64()))
     }
