@@ -107,7 +107,9 @@ fn the_sample_of_a_start_finds_a_wrong_part_at_the_end_of_a_large_table() {
     on_site(5, Config::default(), async |site| {
         add_many(site, |id| id > 5800).await;
         site.wait(1000).await;
-        site.restart(3, EDITED).await;
+        site.stop(3).await;
+        assert_fails(site.open::<EDITED>(3).view().index(EXACT), "does not fit");
+        site.start(3, EDITED).await.unwrap();
         assert!(site.warning(3).await.contains("gives other keys"), "{}", site.warning(3).await);
     });
 }

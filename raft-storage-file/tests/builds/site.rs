@@ -102,6 +102,11 @@ impl Site {
         self.wait(3000).await;
     }
 
+    /// Opens the database of a stopped node. Without a node, nothing checks it in the background.
+    pub(super) fn open<const BUILD: u8>(&self, node: u64) -> StoreMachine<Users<BUILD>> {
+        StoreMachine::on_simulated_disk(NodeId(node), &self.disks[&node].1).unwrap()
+    }
+
     async fn start_build<const BUILD: u8>(&mut self, node: u64) -> Result<(), StartError> {
         let (id, (storage, files), machine) =
             (NodeId(node), &self.disks[&node], self.simulator.node("machine"));

@@ -32,7 +32,7 @@ pub(super) struct Register {
 }
 
 const USERS: Table<u32, User> = Table::new("users");
-const EXACT: Index<u32, User, String> = USERS.index("by_mail", |_, it| it.mail.clone()).unique();
+pub(super) const EXACT: Index<u32, User, String> = USERS.index("by_mail", |_, it| it.mail.clone()).unique();
 const LOWERCASED: Index<u32, User, String> = USERS.index("by_mail", |_, it| it.mail.to_lowercase()).unique();
 const CASELESS: Index<u32, User, String> =
     USERS.index("caseless", |_, it| it.mail.to_lowercase()).unique().since(2);
