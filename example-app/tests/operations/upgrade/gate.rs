@@ -77,7 +77,8 @@ fn a_cluster_before_the_baseline_upgrades_only_by_a_full_stop() {
         let has_advice = str::from_utf8(&out).unwrap().contains(&format!("Node 3: It runs {ADVICE}"));
         has_advice && result.is_err_and(|it| it.exit_code() == 10)
     });
-    cluster.wait_for_log(3, &format!("node 3 runs {ADVICE}"));
+    // The old node has already logged that its peers are down, and logs no second cause.
+    cluster.wait_for_log(1, &format!("rejected a link: node 3 runs {ADVICE}"));
     // Any Raft message would have told it the new term.
     let after = wait_for(TIMEOUT, "the old node", || cluster.status(3));
     assert!(wait_for(TIMEOUT, "the new node", || cluster.status(1)).term > before.term);
