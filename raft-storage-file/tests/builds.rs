@@ -19,12 +19,12 @@ fn assert_fails<T: Debug>(result: Result<T, impl Display>, cause: &str) {
     assert!(error.contains(cause), "{error}");
 }
 
-/// Adds 12 MB of users, of which a start reads only a part. `is_mixed` selects those with a capital letter.
+/// Adds users whose index has 6 MB, so a start reads only a part. `is_mixed` gives some a capital letter.
 async fn add_many(site: &Site, is_mixed: fn(u32) -> bool) {
     for first in (0..6000).step_by(1000) {
-        let mail = |id: u32| format!("{id:04}{}", if is_mixed(id) { "A" } else { "a" });
+        let mail = |id: u32| format!("{id:04}{:-<1000}", if is_mixed(id) { "A" } else { "a" });
         let users = (first..first + 1000).map(|id| (id, mail(id))).collect();
-        site.servers[&1].register(Register { users, fee: None, padding: 2000 }).await.unwrap();
+        site.servers[&1].register(Register { users, fee: None, padding: 0 }).await.unwrap();
     }
 }
 
