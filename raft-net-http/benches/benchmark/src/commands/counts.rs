@@ -38,17 +38,6 @@ const SETTINGS: &str = "--heartbeat-interval-ms 1000 --election-timeout-min-ms 4
 /// Names the directory for the profiles, in a process under callgrind.
 const PROFILES: &str = "BENCHMARK_PROFILES";
 
-/// The functions of glibc and mimalloc that Rust calls.
-const ALLOCATORS: [&str; 7] = [
-    "malloc",
-    "calloc",
-    "realloc",
-    "posix_memalign",
-    "mi_malloc_aligned",
-    "mi_zalloc_aligned",
-    "mi_realloc_aligned",
-];
-
 const WAVES: u32 = 32;
 const KEYS: u32 = 2048;
 
@@ -190,12 +179,22 @@ fn per_request(processes: &[u32], profiles: &Path, requests: u32) -> Result<(f64
     Ok((instructions, allocations))
 }
 
+fn is_mimalloc(function: &str) -> bool {
+    function.trim_start_matches('_').starts_with("mi_")
+}
+
+fn allocates(function: &str) -> bool {
+    ["malloc", "calloc", "realloc", "posix_memalign"].contains(&function)
+        || (is_mimalloc(function) && function.contains("alloc"))
+}
+
 /// Returns the instructions and the allocations in a profile.
 fn totals(profile: &str) -> Option<(f64, f64)> {
     let instructions = profile.lines().find_map(|line| line.strip_prefix("totals: "))?.parse().ok()?;
-    let mut allocations = 0.0;
+    let (mut allocations, mut caller): (f64, &str) = (0.0, "");
     for (function, calls) in profile.lines().zip(profile.lines().skip(1)) {
-        if function.strip_prefix("cfn=").is_some_and(|name| ALLOCATORS.contains(&name)) {
+        caller = function.strip_prefix("fn=").unwrap_or(caller);
+        if function.strip_prefix("cfn=").is_some_and(allocates) && !is_mimalloc(caller) {
             allocations += calls.strip_prefix("calls=")?.split(' ').next()?.parse::<f64>().ok()?;
         }
     }
