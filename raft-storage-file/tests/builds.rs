@@ -24,7 +24,7 @@ async fn add_many(site: &Site, is_mixed: fn(u32) -> bool) {
     for first in (0..6000).step_by(1000) {
         let mail = |id: u32| format!("{id:04}{:-<1000}", if is_mixed(id) { "A" } else { "a" });
         let users = (first..first + 1000).map(|id| (id, mail(id))).collect();
-        site.servers[&1].register(Register { users, fee: None, padding: 0 }).await.unwrap();
+        site.servers[&1].register(Register { users, fee: None }).await.unwrap();
     }
 }
 
@@ -130,7 +130,7 @@ fn a_reindex_refuses_reads_and_unique_writes_until_its_duplicates_are_corrected(
     on_site(7, Config::default(), async |site| {
         let users =
             (0..450).map(|id| (id, format!("User{id}"))).chain([(1000, "user7".to_owned())]).collect();
-        site.servers[&1].register(Register { users, fee: None, padding: 0 }).await.unwrap();
+        site.servers[&1].register(Register { users, fee: None }).await.unwrap();
         site.wait(1000).await;
         site.start_all(EDITED).await;
         site.reindex().await;
@@ -138,7 +138,7 @@ fn a_reindex_refuses_reads_and_unique_writes_until_its_duplicates_are_corrected(
         assert_fails(site.ids(2, "User1").await, "an operator rebuilds the index `by_mail`");
         assert_fails(site.register(2, 2000, "new").await, "an operator rebuilds the index `by_mail`");
 
-        let duplicate = User { mail: "user7".to_owned(), fee: 0, padding: String::new() };
+        let duplicate = User { mail: "user7".to_owned(), fee: 0 };
         assert_eq!(
             site.servers[&2].submit(correction(1000, Some(&duplicate), None)).await,
             Ok(Corrected::Done)
@@ -156,7 +156,7 @@ fn an_undecodable_row_fails_only_its_requests_and_a_correction_replaces_it_with_
     on_site(8, Config::default(), async |site| {
         for (id, mail, fee) in [(1, "ada", 1000), (2, "bob", 1000), (3, "eve", 1)] {
             let users = vec![(id, mail.to_owned())];
-            site.servers[&1].register(Register { users, fee: Some(fee), padding: 0 }).await.unwrap();
+            site.servers[&1].register(Register { users, fee: Some(fee) }).await.unwrap();
         }
         site.wait(1000).await;
         site.start_all(NARROW).await;
@@ -166,7 +166,7 @@ fn an_undecodable_row_fails_only_its_requests_and_a_correction_replaces_it_with_
         assert_eq!((site.ids(2, "eve").await, site.register(2, 4, "joe").await), (Ok(vec![3]), Ok(Some(6))));
         site.servers[&2].any().snapshot().await.unwrap();
 
-        let user = |mail: &str, fee: u32| User { mail: mail.to_owned(), fee, padding: String::new() };
+        let user = |mail: &str, fee: u32| User { mail: mail.to_owned(), fee };
         for (id, old, new, result) in [
             (1, user("ada", 1001), None, Corrected::Changed),
             (1, user("ada", 1000), Some(user("eve", 1)), Corrected::Duplicate),
@@ -186,7 +186,7 @@ fn an_undecodable_row_fails_only_its_requests_and_a_correction_replaces_it_with_
 fn a_row_that_no_node_can_decode_allows_a_transfer_and_a_promotion_and_moves_no_leadership() {
     on_site(11, Config::default(), async |site| {
         let users = vec![(1, "ada".to_owned())];
-        site.servers[&1].register(Register { users, fee: Some(1000), padding: 0 }).await.unwrap();
+        site.servers[&1].register(Register { users, fee: Some(1000) }).await.unwrap();
         site.wait(1000).await;
         site.start_all(NARROW).await;
         let successor = site.leader().await % 3 + 1;
@@ -256,7 +256,7 @@ fn a_renamed_table_answers_nothing_if_the_old_one_gets_its_first_row_later() {
     on_site(10, Config::default(), async |site| {
         site.start_all(OTHER_RULE).await;
         site.servers[&1]
-            .submit(correction(9, None, Some(&User { mail: "eve".into(), fee: 0, padding: String::new() })))
+            .submit(correction(9, None, Some(&User { mail: "eve".into(), fee: 0 })))
             .await
             .unwrap();
         site.wait(1000).await;

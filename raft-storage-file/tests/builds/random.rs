@@ -31,7 +31,7 @@ struct Seen {
 
 /// Two ids compete for each address.
 fn command(id: u32) -> Register {
-    Register { users: vec![(id, format!("User{}", id / 2))], fee: None, padding: 0 }
+    Register { users: vec![(id, format!("User{}", id / 2))], fee: None }
 }
 
 async fn register(server: &dyn Server, seen: &Mutex<Seen>, id: u32) {
@@ -103,7 +103,7 @@ fn run(seed: u64) -> (BTreeSet<u32>, u64) {
         let mut random = fastrand::Rng::with_seed(seed);
         let seen = Arc::new(Mutex::new(Seen { last_id: 2 * OLD_USERS + 20, ..Seen::default() }));
         let users = (0..OLD_USERS).map(|it| command(2 * it).users.remove(0)).collect();
-        site.servers[&1].register(Register { users, fee: None, padding: 0 }).await.unwrap();
+        site.servers[&1].register(Register { users, fee: None }).await.unwrap();
         for node in 1..=3 {
             start(site, &seen, node, FIRST).await;
         }

@@ -182,9 +182,7 @@ impl Site {
     }
 
     pub(super) async fn register(&self, node: u64, id: u32, mail: &str) -> Result<Option<u32>, WriteError> {
-        self.servers[&node]
-            .register(Register { users: vec![(id, mail.to_owned())], fee: None, padding: 0 })
-            .await
+        self.servers[&node].register(Register { users: vec![(id, mail.to_owned())], fee: None }).await
     }
 
     pub(super) async fn ids(&self, node: u64, mail: &str) -> Result<Vec<u32>, ReadError> {

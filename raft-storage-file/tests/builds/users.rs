@@ -21,14 +21,12 @@ pub(super) struct User<F = u32> {
     pub(super) mail: String,
     /// The number of the build that has run the command, unless the command names a fee.
     pub(super) fee: F,
-    pub(super) padding: String,
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Register {
     pub(super) users: Vec<(u32, String)>,
     pub(super) fee: Option<u32>,
-    pub(super) padding: usize,
 }
 
 const USERS: Table<u32, User> = Table::new("users");
@@ -62,7 +60,7 @@ impl<const BUILD: u8> Store for Users<BUILD> {
     fn apply(tables: &mut Transaction, _: Position, command: Register) -> StoreResult<Option<u32>> {
         let fee = command.fee.unwrap_or(BUILD.into());
         for (id, mail) in command.users {
-            match tables.insert(USERS, &id, &User { mail, fee, padding: "x".repeat(command.padding) }) {
+            match tables.insert(USERS, &id, &User { mail, fee }) {
                 Err(error) if error.is_duplicate() => return Ok(None),
                 result => result?,
             }
