@@ -107,6 +107,37 @@ fn the_write_of_a_leader_task_enters_the_log_only_in_its_own_term() {
 }
 
 #[test]
+fn a_write_is_answered_before_it_is_applied_but_every_later_read_sees_it() {
+    on_site(8, async |site| {
+        let [leader, follower, _] = site.begin::<NEW>().await;
+        site.network.delay(Duration::from_micros(100)..=Duration::from_micros(100));
+        let (within, mut ids) = (Consistency::Within(Duration::from_secs(60)), 1..);
+        site.servers[&leader].links(within, 1).await.unwrap();
+        let on_leader = [Consistency::Local, within, Consistency::Lease, Consistency::Linearizable];
+        for (node, level) in on_leader.map(|it| (leader, it)).into_iter().chain([(follower, on_leader[3])]) {
+            site.add(leader, ids.next().unwrap()).await;
+            let link = site.add(leader, ids.next().unwrap()).await;
+            assert!(site.servers[&leader].any().status().await.applied_index < link.at.index);
+            let began = site.runtime.now();
+            assert_eq!(site.servers[&node].links(level, 1).await.unwrap(), [link], "{level} on node {node}");
+            assert!(site.runtime.now().since(began) < Duration::from_millis(3), "{level} on node {node}");
+        }
+    });
+}
+
+#[test]
+fn answered_writes_are_applied_without_a_further_request() {
+    on_site(9, async |site| {
+        let [leader, ..] = site.begin::<NEW>().await;
+        site.network.delay(Duration::from_micros(100)..=Duration::from_micros(100));
+        site.add(leader, 1).await;
+        let link = site.add(leader, 2).await;
+        site.wait(15).await;
+        assert!(site.statuses().await.iter().all(|it| it.applied_index == link.at.index));
+    });
+}
+
+#[test]
 fn a_command_that_keeps_no_changes_leaves_none_for_the_next_one() {
     on_site(6, async |site| {
         let [leader, ..] = site.begin::<NEW>().await;

@@ -9,6 +9,7 @@
 mod any_machine;
 mod database;
 mod digests;
+mod early_answers;
 mod housekeeping;
 mod last_snapshot;
 mod long_reads;
@@ -42,6 +43,7 @@ pub(crate) use self::{
 };
 use self::{
     database::{as_no_space, read_error},
+    early_answers::EarlyAnswers,
     housekeeping::{Sizes, View},
     long_reads::LongReads,
     read_back::with_read_back,
@@ -108,6 +110,7 @@ pub(crate) struct Applier {
     rebuilder: Option<Rebuilder>,
     long_reads: LongReads,
     run_rules: RunRules,
+    early_answers: EarlyAnswers,
 }
 
 /// Why the applier stops.
@@ -171,7 +174,7 @@ impl Applier {
         };
         let turns = config.apply_inline.then_some(Turns { began: Time(0), since_clock: 0 });
         let (machine, sizes) = (Some(Box::new(machine)), Sizes::new(config, size_bytes));
-        let (deadline, rebuilder, long_reads) = Default::default();
+        let (deadline, rebuilder, long_reads, early_answers) = Default::default();
         let run_rules = RunRules::new(config);
         Applier {
             machine,
@@ -184,6 +187,7 @@ impl Applier {
             rebuilder,
             long_reads,
             run_rules,
+            early_answers,
         }
     }
 
@@ -206,10 +210,18 @@ impl Applier {
         // The backlog is empty here, so this swaps the two buffers.
         let backlog = VecDeque::from(std::mem::take(messages));
         *messages = std::mem::replace(&mut self.watchdog.backlog, backlog).into();
-        while let Some(message) = self.watchdog.backlog.pop_front() {
+        loop {
+            while self.watchdog.backlog.is_empty()
+                && !self.is_resting(|| context.now())
+                && self.run_slice(context).await?
+            {
+                self.watchdog.backlog.append(&mut context.address().take_queue());
+            }
+            let Some(message) = self.watchdog.backlog.pop_front() else { return Ok(()) };
             let machine = self.machine.as_mut().ok_or(Stop::Shutdown)?;
             match message {
                 ToApplier::Apply { entries, mut waiters } => {
+                    self.early_answers.answer(machine, &mut waiters);
                     // The core sends the entries again after a failure, but their clients stay here.
                     let is_awaited = !waiters.is_empty()
                         || entries.first().is_some_and(|it| self.watchdog.awaits_from(it.id.index));
@@ -226,6 +238,7 @@ impl Applier {
                     }
                 }
                 ToApplier::Execute(order) => Box::pin(self.execute(*order, context)).await?,
+                ToApplier::Hurry => self.early_answers.hurry(),
                 ToApplier::Skip(decision) => machine.skip(*decision),
                 ToApplier::RecordResults(term) => machine.results.recording = Some(term),
                 ToApplier::ExpectResults(results) => machine.results.expected.extend(results),
@@ -266,11 +279,7 @@ impl Applier {
                     return Err(Stop::Shutdown);
                 }
             }
-            while self.watchdog.backlog.is_empty() && self.run_slice(context).await? {
-                self.watchdog.backlog.append(&mut context.address().take_queue());
-            }
         }
-        Ok(())
     }
 
     /// Lets the state machine do all its pending work, and answers the clients.
@@ -310,6 +319,9 @@ impl Applier {
         }
         let (before, began, has_entries) = (machine.applied, context.now(), machine.has_entries());
         machine.advance_read_time(began);
+        if has_entries {
+            self.early_answers.entries_begun(began);
+        }
         self.watchdog.queue.admit(&mut machine.client_reads, has_entries, began);
         let has_views: bool = machine.has_reads_with_views();
         let result = match self.turns.as_mut().filter(|_| !has_views) {
@@ -594,7 +606,11 @@ impl Turns {
 
 impl Machine {
     fn has_work(&self) -> bool {
-        self.has_entries() || !(self.reads.is_empty() && self.new_conditions.is_empty())
+        self.has_entries() || self.has_reads()
+    }
+
+    fn has_reads(&self) -> bool {
+        !(self.reads.is_empty() && self.new_conditions.is_empty())
     }
 
     fn has_entries(&self) -> bool {
@@ -811,6 +827,7 @@ impl Actor for Applier {
             if !self.watchdog.waiters.is_empty() {
                 self.watchdog.expire_halted(context);
             }
+            self.resting_until().into_iter().for_each(|until| context.set_deadline(until));
             return;
         };
         if let Stop::Failed(reason) = stop {

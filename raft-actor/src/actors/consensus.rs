@@ -95,6 +95,8 @@ pub(crate) struct Actors {
     pub(crate) applier: Addr<ToApplier>,
     /// The last index that the applier has begun. A message could arrive after a client has seen the entry.
     pub(crate) begun: Arc<AtomicU64>,
+    /// The same for the last write that it has answered at its commit.
+    pub(crate) answered: Arc<AtomicU64>,
     /// `None` if the node has no snapshot storage.
     pub(crate) snapshotter: Option<Addr<ToSnapshotter>>,
 }
@@ -367,7 +369,9 @@ impl Consensus {
             self.shutdown.barrier.replied(from, reply.id);
         }
         if matches!(message, Message::ReadIndex(_)) && self.config.skips_panics() {
-            inputs.push(Input::ApplyBegun { index: LogIndex(self.actors.begun.load(Ordering::SeqCst)) });
+            let seen = [&self.actors.begun, &self.actors.answered].map(|it| it.load(Ordering::SeqCst));
+            inputs.push(Input::ApplyBegun { index: LogIndex(seen[0].max(seen[1])) });
+            clients.runs.hurry(&self.actors.applier);
         }
         if matches!(message, Message::ReadIndex(_)) && clients.screening.has_other_build(from) {
             inputs.push(Input::ReceiptWanted);
@@ -483,7 +487,7 @@ impl Consensus {
             }
             let is_running = self.shutdown.is_running();
             self.clients.route_writes(is_running, &self.raft, &mut self.peers, &mut self.inputs, now);
-            self.clients.route_reads(&mut self.inputs, now);
+            self.clients.route_reads(&mut self.inputs, &self.actors.answered, now);
             if let Some(input) = self.snapshot_share.as_mut().and_then(|it| it.count_transfers(&self.raft)) {
                 self.inputs.push(input);
             }
@@ -496,6 +500,9 @@ impl Consensus {
             self.effects = effects;
         }
         self.begin_run(now);
+        if !self.clients.reads.is_empty() {
+            self.clients.runs.hurry(&self.actors.applier);
+        }
         if self.raft.has_lost_state() {
             // There is no state to read.
             return;

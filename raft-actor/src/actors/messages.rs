@@ -294,6 +294,8 @@ pub(crate) enum ToApplier {
     },
     /// Run these requests after the entries so far, and report `Executed`. One run is open at a time.
     Execute(Box<RunOrder>),
+    /// A read waits for the entries so far, so apply them now, even if their clients have their outputs.
+    Hurry,
     /// Skip the command of this committed decision.
     Skip(Box<Decision>),
     /// See the effects with these names.

@@ -375,14 +375,15 @@ impl Parts {
         let applier = Applier::new(state_machine, reports, snapshots, contained, is_durable, &config, meter);
         let applier = applier.replaying_to(raft.replay().applied_before_start);
         let rebuilder = initial_state.map(|state| Rebuilder::new(log_store.clone(), state, &config));
-        let (begun, expected_peers) = (applier.begun(), Arc::new(ExpectedPeers::default()));
+        let (begun, answered) = (applier.begun(), applier.answered());
+        let expected_peers = Arc::new(ExpectedPeers::default());
         let applier = starter.start("applier", Addr::new(0), applier.with_rebuilder(rebuilder));
 
         let start_replicator = starter.clone().replicators(id, transport, is_alone);
         let addresses = (self.members.into_iter().collect(), self.process_address);
         let peers = Peers::new(start_replicator, addresses, expected_peers.clone(), &raft, &config);
         let (to_log, to_applier, erasures) = (log_store.clone(), applier.clone(), snapshotter.clone());
-        let actors = Actors { election_timer, log_store: to_log, applier: to_applier, begun, snapshotter };
+        let actors = Actors { election_timer, log_store: to_log, applier: to_applier, begun, answered, snapshotter };
         let (core, permits, run) = ((raft, machine_type), write_permits.clone(), runtime.random() as u32);
         let actor = Consensus::new(core, config.clone(), actors, peers, shutdown.clone(), permits, run);
         let share: Option<SnapshotShare> = (self.groups.as_ref()).map(|groups| {

@@ -63,7 +63,7 @@ pub struct Run<'a> {
     pub(crate) result: RunResult,
 }
 
-/// Receives the response that the client of an entry gets once the entry is applied.
+/// Receives the response that the client of an entry gets once the entry is committed.
 pub type KeepAnswer<'a, O> = &'a mut dyn FnMut(LogId, Result<O, WriteError>);
 
 #[derive(Clone)]

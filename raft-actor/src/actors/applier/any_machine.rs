@@ -23,8 +23,12 @@ pub(crate) trait AnyMachine: Send {
     fn state(&mut self) -> &mut dyn Any;
     /// Keeps the outputs that clients wait for.
     fn apply_batch(&mut self, turn: &mut Turn<'_>) -> Result<(), StateMachineError>;
-    /// Keeps the answers until their entries are applied.
+    /// Keeps the answers until their entries are committed.
     fn execute_batch(&mut self, run: &mut Run<'_>) -> Result<(), StateMachineError>;
+
+    /// Returns the output that a run has kept for this committed entry. An error is not final before the entry
+    /// is applied, because a key or a session can have an earlier output.
+    fn take_output_of_run(&mut self, id: LogId) -> Option<&mut dyn AnyOutput>;
 
     /// Searches the kept outputs from `position` on, and advances it. Returns `None` if no entry has this
     /// index, and `Some(None)` if that entry is not this command.
@@ -72,7 +76,7 @@ impl dyn AnyMachine + '_ {
 }
 
 pub(crate) fn erase<S: BatchStateMachine>(state: S) -> Box<dyn AnyMachine> {
-    Box::new(Typed { state, outputs: Vec::new(), ran: VecDeque::new() })
+    Box::new(Typed { state, outputs: Vec::new(), ran: VecDeque::new(), taken: None })
 }
 
 struct Typed<S: BatchStateMachine> {
@@ -80,6 +84,8 @@ struct Typed<S: BatchStateMachine> {
     /// The clients get these after the whole batch is applied.
     outputs: Vec<(LogId, Option<S::Output>)>,
     ran: Answers<S::Output>,
+    /// The output that its client is about to take.
+    taken: Option<S::Output>,
 }
 
 /// What the runs of this leader have answered, for the entries that are not applied yet.
@@ -114,6 +120,16 @@ impl<S: BatchStateMachine> AnyMachine for Typed<S> {
         self.state.execute_batch(run, &mut |id, answer| self.ran.push_back((id, answer)))
     }
 
+    fn take_output_of_run(&mut self, id: LogId) -> Option<&mut dyn AnyOutput> {
+        if !S::INFO.takes_runs {
+            return None;
+        }
+        let position: usize = self.ran.iter().position(|(own, _)| own.index >= id.index)?;
+        self.ran.get(position).filter(|(own, answer)| *own == id && answer.is_ok())?;
+        discard(std::mem::replace(&mut self.taken, self.ran.remove(position)?.1.ok()));
+        Some(&mut self.taken)
+    }
+
     fn find_output(&mut self, id: LogId, position: &mut usize) -> Option<Option<&mut dyn AnyOutput>> {
         while self.outputs.get(*position)?.0.index != id.index {
             *position += 1;
@@ -125,6 +141,7 @@ impl<S: BatchStateMachine> AnyMachine for Typed<S> {
 
     fn clear_outputs(&mut self) {
         self.outputs.drain(..).for_each(discard);
+        discard(self.taken.take());
     }
 
     fn next_deadline(&self) -> Option<ClusterTime> {

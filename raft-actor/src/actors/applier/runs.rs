@@ -41,7 +41,9 @@ impl Applier {
         order: RunOrder,
         context: &Context<ToApplier>,
     ) -> Result<(), Stop> {
-        self.finish_entries(context).await?;
+        if !self.is_resting(|| context.now()) {
+            self.finish_entries(context).await?;
+        }
         if self.check_database()? {
             self.consensus.send(ToConsensus::Executed(Err(RunFailure::Damaged), Duration::ZERO));
             return Ok(());

@@ -196,6 +196,7 @@ impl Watchdog {
             ToApplier::Housekeeping(..)
             | ToApplier::Execute(_)
             | ToApplier::ExpectResults(_)
+            | ToApplier::Hurry
             | ToApplier::Inspect(_)
             | ToApplier::LastSnapshot(_)
             | ToApplier::RecordResults(_)

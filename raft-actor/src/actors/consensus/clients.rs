@@ -11,7 +11,10 @@ mod screening;
 mod write_queue;
 mod writes;
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -309,8 +312,9 @@ impl Clients {
     }
 
     #[inline]
-    pub(super) fn route_reads(&mut self, inputs: &mut Vec<Input>, now: Time) {
+    pub(super) fn route_reads(&mut self, inputs: &mut Vec<Input>, answered: &AtomicU64, now: Time) {
         if !self.new_reads.is_empty() {
+            self.reads.answered = LogIndex(answered.load(Ordering::SeqCst));
             inputs.extend(self.reads.request(std::mem::take(&mut self.new_reads), now.after(self.timeout)));
         }
     }

@@ -115,6 +115,7 @@ impl Consensus {
         if let Some(last) = entries.last() {
             self.reports.metering.meters.entries_committed += entries.len() as u64;
             let waiters = self.clients.writes.committed(last.id.index);
+            self.clients.runs.may_rest |= self.raft.executes() && !waiters.is_empty();
             self.actors.applier.send(ToApplier::Apply { entries, waiters });
         }
     }

@@ -17,6 +17,8 @@ const WAIT_TOGETHER: Duration = Duration::from_millis(20);
 /// Reads that share a read index.
 struct Batch {
     deadline: Time,
+    /// See [`Reads::answered`].
+    answered: LogIndex,
     /// Whether the leader had not reported the read index as committed at the last check.
     awaits_commit: bool,
     reads: Vec<Read>,
@@ -30,6 +32,8 @@ pub(crate) struct Reads {
     confirmed: Vec<(LogIndex, Batch)>,
     /// Reads that wait for a leader.
     waiting: Vec<Batch>,
+    /// The last write that this node had answered before the newest read. Even a local read must see it.
+    pub(crate) answered: LogIndex,
     /// When the applier has last refused a read, and the cost of a read then.
     pub(crate) last_refusal: Option<(Time, Duration)>,
 }
@@ -44,6 +48,7 @@ impl Reads {
             requested: BTreeMap::new(),
             confirmed: Vec::new(),
             waiting: Vec::new(),
+            answered: LogIndex(0),
             last_refusal: None,
         }
     }
@@ -61,13 +66,13 @@ impl Reads {
         }
         let mut inputs = Vec::new();
         for (consistency, reads) in groups {
-            let batch = Batch { deadline, awaits_commit: false, reads };
+            let batch = Batch { deadline, answered: self.answered, awaits_commit: false, reads };
             inputs.push(match consistency {
                 Consistency::Linearizable => Input::Read { id: self.request_one(batch) },
                 Consistency::Lease => Input::LeaseRead { id: self.request_one(batch) },
                 Consistency::Within(bound) => Input::ReadWithin { id: self.request_one(batch), bound },
                 Consistency::Local => {
-                    self.confirmed.push((LogIndex(0), batch));
+                    self.confirmed.push((self.answered, batch));
                     continue;
                 }
             });
@@ -86,7 +91,7 @@ impl Reads {
     pub(crate) fn confirmed(&mut self, ids: &[ReadId], read_index: LogIndex) -> Option<Time> {
         let before = self.confirmed.len();
         let batches = ids.iter().filter_map(|id| self.requested.remove(id));
-        self.confirmed.extend(batches.map(|batch| (read_index, batch)));
+        self.confirmed.extend(batches.map(|batch| (read_index.max(batch.answered), batch)));
         self.confirmed[before..].last().map(|(_, batch)| batch.deadline)
     }
 

@@ -8,9 +8,11 @@ use std::{collections::VecDeque, time::Duration};
 
 use super::writes::NewWrite;
 use crate::{
+    actors::messages::ToApplier,
     core::{Input, Raft},
     error::WriteError,
     executed::Work,
+    runtime::mailbox::Addr,
     state_machine::execution::{RunOrder, RunResult},
     types::{ClusterTime, LogId, LogIndex, Time},
 };
@@ -34,6 +36,8 @@ pub(crate) struct Runs {
     pub(crate) problem: Option<String>,
     /// Why this build starts no further run.
     pub(crate) unfit: Option<String>,
+    /// Whether the applier may have answered writes whose entries it lets wait.
+    pub(crate) may_rest: bool,
 }
 
 /// A run stays open until the applier returns it, even during a transfer. If its writes went to another
@@ -61,6 +65,13 @@ impl Runs {
 
     pub(crate) fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
+    }
+
+    /// Called while a read waits, here or on a follower.
+    pub(crate) fn hurry(&mut self, applier: &Addr<ToApplier>) {
+        if std::mem::take(&mut self.may_rest) {
+            applier.send(ToApplier::Hurry);
+        }
     }
 
     pub(crate) fn add(&mut self, writes: &mut Vec<NewWrite>) {
