@@ -122,14 +122,18 @@ impl Lease {
     }
 
     fn fetch<T>(&self, read: impl Fn(&Held) -> Result<T, StoreError>) -> Result<T, StoreError> {
-        if self.ticket.as_ref().is_some_and(|ticket| self.lock().is_ok() && !ticket.wait()) {
+        if self
+            .ticket
+            .as_ref()
+            .is_some_and(|ticket| ticket.needs_turn() && self.lock().is_ok() && !ticket.wait())
+        {
             self.end(ReadError::Overloaded);
         }
         let before: Held = self.held()?;
         let result: Result<T, StoreError> = read(&before);
-        let after: Held = self.held()?;
+        let has_commit: bool = self.lock().as_ref().map_err(StoreError::ended)?.commit.is_some();
         // If the lease has got its commit meanwhile, the result can be from a later batch.
-        if before.commit.is_none() && after.commit.is_some() { read(&after) } else { result }
+        if before.commit.is_none() && has_commit { read(&self.held()?) } else { result }
     }
 
     fn held(&self) -> Result<Held, StoreError> {
