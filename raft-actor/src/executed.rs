@@ -37,6 +37,8 @@ pub enum Work {
     Fire,
     /// Only keeps the time of the cluster.
     Time,
+    /// Runs a key of a schedule. After a failure, the rows only postpone it.
+    DueKey,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,7 +61,7 @@ pub struct Executed<'a> {
     pub erases: bool,
     /// The head of the key or session, and then the command. A tick has none.
     pub request: &'a [u8],
-    /// Empty if the log does not keep it.
+    /// Empty if the log does not keep it. The tick of a due key has the key of its row here.
     pub output: &'a [u8],
     /// See [`ChangedRows`].
     pub rows: &'a [u8],

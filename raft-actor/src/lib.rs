@@ -82,7 +82,10 @@ pub use {
     groups::Groups,
     membership::{Membership, MembershipChange},
     meters::Meters,
-    node::{Consistency, FeedError, FeedEvent, FeedReader, Leading, Node, NodeBuilder, ShutdownOutcome},
+    node::{
+        Consistency, FeedError, FeedEvent, FeedReader, Leading, Node, NodeBuilder, RetryAfter,
+        ShutdownOutcome,
+    },
     sessions::Sessions,
     shards::{ShardClient, Sharded, ShardedNode},
     state_machine::{

@@ -78,7 +78,8 @@ pub use builder::NodeBuilder;
 pub use feed::{FeedError, FeedEvent, FeedReader};
 pub(crate) use feed::{Fetch, Sources};
 pub use leading::Leading;
-pub(crate) use outbox::{Delivery, Outboxes, declared_outboxes};
+pub use outbox::RetryAfter;
+pub(crate) use outbox::{Acknowledgement, Delivery, Outboxes, declared_outboxes};
 
 /// A handle to a running node.
 ///

@@ -9,7 +9,7 @@ use std::{
 };
 
 use raft_actor::{
-    Config, FeedEvent, NamedOutbox, Node, NodeId, Outbox, Position, Sessions, StateMachine,
+    Config, FeedEvent, NamedOutbox, Node, NodeId, Outbox, Position, RetryAfter, Sessions, StateMachine,
     node::AnyNode,
     outbox,
     runtime::{SharedRuntime, sleep},
@@ -115,7 +115,12 @@ async fn push(node: &ShopNode, events: Range<u32>) {
 
 /// Returns the key and the text of the event that an operator can skip.
 async fn oldest(node: &ShopNode) -> Option<(String, String)> {
-    node.waiting_events("hooks".to_owned()).await.unwrap().into_iter().next()
+    let events = node.waiting_events("hooks".to_owned(), false).await.unwrap();
+    events.into_iter().next().map(|it| (it.key, it.text))
+}
+
+async fn skip(node: &ShopNode, keys: Vec<String>) {
+    assert_eq!(node.skip_events("hooks".to_owned(), keys.clone()).await, Ok(keys));
 }
 
 #[test]
@@ -180,8 +185,8 @@ fn the_alarm_names_the_oldest_failing_event_and_no_retry_repeats_a_later_one() {
             let (key, text) = oldest(&node).await.unwrap();
             let alarm = &node.status().await.failing_tasks["hooks"];
             assert!(text == event && alarm.contains(&format!("{key}: status 500")), "{text}, {alarm}");
-            assert!(receiver.record().requests.len() <= 6 + 256, "the delivery stays within a page");
-            assert_eq!(node.skip_event("hooks".to_owned(), key).await, Ok(true));
+            assert_eq!(receiver.record().accepted.len(), 998, "a failing event delays no other");
+            skip(&node, vec![key]).await;
         }
         cluster.sleep(3 * SECOND).await;
         assert!(oldest(&node).await.is_none() && node.status().await.failing_tasks.is_empty());
@@ -201,25 +206,68 @@ fn a_hanging_event_becomes_the_oldest_also_behind_a_slow_one() {
         push(&node, 0..1000).await;
         cluster.sleep(5 * SECOND).await;
         let (key, text) = oldest(&node).await.unwrap();
-        assert_eq!((text.as_str(), receiver.requests()), ("5", 256));
-        assert_eq!(node.skip_event("hooks".to_owned(), key).await, Ok(true));
+        assert_eq!((text.as_str(), receiver.requests()), ("5", 1000));
+        skip(&node, vec![key]).await;
         cluster.sleep(2 * SECOND).await;
         assert_eq!((oldest(&node).await, receiver.requests()), (None, 1000));
     });
 }
 
 #[test]
-fn a_receiver_that_is_down_gets_one_request_per_retry() {
+fn a_receiver_that_is_down_gets_each_event_once_and_100_retries_per_second() {
     simulate_on_one_machine(1, async |runtime| {
         let receiver = Receiver::new(runtime, |_| 100);
         receiver.record().refused = 0..u32::MAX;
         let (cluster, node) = start(&receiver, CONCURRENCY).await;
         push(&node, 0..5000).await;
         cluster.sleep(60 * SECOND).await;
-        assert!(receiver.requests() < CONCURRENCY + 20, "{}", receiver.requests());
+        assert!(receiver.requests() < 5000 + 60 * 100 + CONCURRENCY, "{}", receiver.requests());
         receiver.record().refused = 0..0;
         cluster.sleep(40 * SECOND).await;
         assert_eq!(receiver.record().accepted.len(), 5000);
+    });
+}
+
+#[test]
+fn a_dead_receiver_delays_neither_the_events_nor_the_retries_of_another_one() {
+    simulate_on_one_machine(1, async |runtime| {
+        let receiver = Receiver::new(runtime, |_| 100);
+        receiver.record().refused = 0..5001;
+        let (cluster, node) = start(&receiver, CONCURRENCY).await;
+        push(&node, 0..5000).await;
+        cluster.sleep(120 * SECOND).await;
+        push(&node, 5000..6000).await;
+        cluster.sleep(SECOND / 5).await;
+        receiver.record().refused = 0..5000;
+        cluster.sleep(3 * SECOND).await;
+        assert_eq!(receiver.record().accepted.len(), 1000);
+
+        let failing = node.waiting_events("hooks".to_owned(), true).await.unwrap();
+        assert!(
+            failing.len() == 5000
+                && failing.iter().all(|it| it.error.as_ref().unwrap().contains("status 500"))
+        );
+        skip(&node, failing.into_iter().map(|it| it.key).collect()).await;
+        cluster.sleep(SECOND).await;
+        assert!(oldest(&node).await.is_none() && node.status().await.failing_tasks.is_empty());
+    });
+}
+
+#[test]
+fn a_retry_after_delays_only_its_own_event() {
+    simulate_on_one_machine(1, async |runtime| {
+        let cluster = Cluster::start(runtime, 1, Config::default(), shop).await.unwrap();
+        let (node, (sent, received)) = (cluster.node(cluster.leader().await), std::sync::mpsc::channel());
+        node.deliver_outbox_concurrently("hooks", 2, move |event: FeedEvent<u32>| {
+            sent.send(event.value).unwrap();
+            async move { if event.value == 0 { Err(RetryAfter::new(100 * SECOND, "429").into()) } else { Ok(()) } }
+        });
+        for (events, seconds, expected) in [(0..1, 1, vec![0]), (1..4, 98, vec![1, 2, 3]), (0..0, 2, vec![0])]
+        {
+            push(node, events).await;
+            cluster.sleep(seconds * SECOND).await;
+            assert_eq!(Vec::from_iter(received.try_iter()), expected);
+        }
     });
 }
 

@@ -62,9 +62,10 @@ fn only_the_declaration_decides_the_keys_and_a_hanging_event_is_the_oldest() {
         }
         node.write(SessionCommand::WithoutSession(vec![1, 2, 3, 4])).await.unwrap();
         cluster.sleep(Duration::from_secs(3)).await;
-        let waiting = node.waiting_events("mails".to_owned()).await.unwrap();
-        assert_eq!(Vec::from_iter(waiting.iter().map(|(_, text)| text)), ["3", "4"]);
-        assert_eq!(node.skip_event("mails".to_owned(), waiting[0].0.clone()).await, Ok(true));
+        let waiting = node.waiting_events("mails".to_owned(), false).await.unwrap();
+        assert_eq!(Vec::from_iter(waiting.iter().map(|it| &it.text)), ["3", "4"]);
+        let keys = vec![waiting[0].key.clone()];
+        assert_eq!(node.skip_events("mails".to_owned(), keys.clone()).await, Ok(keys));
         cluster.sleep(Duration::from_secs(1)).await;
         let all = Vec::from_iter(received.try_iter());
         let of = |key: &str| Vec::from_iter(all.iter().filter(|it| it.0 == key).map(|it| it.1));

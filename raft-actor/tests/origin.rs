@@ -53,7 +53,7 @@ async fn oldest_key(runtime: &SharedRuntime, node: &Node<Machine>) -> String {
     node.write(SessionCommand::WithoutSession(1)).await.unwrap();
     sleep(runtime, Duration::from_secs(1)).await;
     let key = keys.try_recv().unwrap();
-    assert_eq!(node.waiting_events("mails".to_owned()).await.unwrap()[0].0, key);
+    assert_eq!(node.waiting_events("mails".to_owned(), false).await.unwrap()[0].key, key);
     key
 }
 

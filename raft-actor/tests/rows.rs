@@ -1,18 +1,19 @@
 //! A store that logs rows: the leader runs each command, and each node writes its result.
 
 mod chain;
+mod outbox;
 mod random;
 mod retries;
 mod site;
 mod switch;
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use futures_util::future::join;
 use raft_actor::{Consistency, MembershipChange, NodeId, sessions::SessionCommand};
 
 use self::{
-    chain::{Command, End},
+    chain::{Command, DUE_IDS, End},
     site::{NEW, added, on_site},
 };
 
@@ -154,5 +155,34 @@ fn a_deadline_fires_once_although_its_leader_has_crashed() {
         added(site.keyed(leader, End::Schedule.of(1)).await);
         site.restart::<NEW>(leader).await;
         assert_eq!(site.ids().await, [1, 0]);
+    });
+}
+
+#[test]
+fn a_key_follows_the_steps_of_the_clock() {
+    on_site(10, async |site| {
+        let [leader, ..] = site.begin::<NEW>().await;
+        added(site.keyed(leader, End::Later.of(1)).await);
+        site.skews[&leader].store(-3_600_000, Ordering::Relaxed);
+        assert_eq!(site.ids().await, [1]);
+        site.skews[&leader].store(0, Ordering::Relaxed);
+        assert_eq!(site.ids().await, [1, DUE_IDS + 1]);
+    });
+}
+
+#[test]
+fn a_key_runs_after_an_outage_and_its_alarm_ends_with_its_failure() {
+    on_site(11, async |site| {
+        let [leader, ..] = site.begin::<NEW>().await;
+        added(site.keyed(leader, End::Later.of(5)).await);
+        site.wait(700).await;
+        assert!(site.servers[&leader].any().status().await.store_problem.unwrap().contains("`keys` fail"));
+        (1..=3).for_each(|node| site.crash(node));
+        site.wait(5000).await;
+        for node in 1..=3 {
+            site.start::<NEW>(node).await;
+        }
+        assert_eq!(site.ids().await, [5, DUE_IDS + 5]);
+        assert!(site.statuses().await.iter().all(|it| it.store_problem.is_none()));
     });
 }

@@ -1,6 +1,7 @@
 //! State machines, clusters and storages that several test modules use.
 
 mod mixed_cluster;
+mod skewed;
 mod test_node;
 
 use std::{collections::BTreeMap, io, sync::Arc};
@@ -21,6 +22,7 @@ use raft_actor_testkit::{Cluster, MemoryLog, MemorySnapshots, Network, SimNode, 
 
 pub(crate) use self::{
     mixed_cluster::MixedCluster,
+    skewed::Skewed,
     test_node::{Gate, TestNode},
 };
 

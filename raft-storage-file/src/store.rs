@@ -24,6 +24,8 @@ mod index;
 mod index_tests;
 mod key;
 mod key_shapes;
+#[cfg(test)]
+mod key_tests;
 mod key_words;
 #[cfg(all(test, feature = "testkit"))]
 mod lease_tests;
@@ -41,6 +43,9 @@ mod read_view;
 mod rehearsal;
 mod run;
 mod scan;
+mod schedule;
+#[cfg(all(test, feature = "testkit"))]
+mod schedule_tests;
 mod scrub;
 mod sequence;
 #[cfg(feature = "testkit")]
@@ -66,6 +71,7 @@ pub use self::{
     page::{Cursor, MalformedCursor, Page},
     queue::{FeedTable, OutboxTable},
     scan::Scan,
+    schedule::Schedule,
     sequence::Sequence,
     table::{AnyTable, Table},
     transaction::{Rows, Transaction, View},
@@ -114,12 +120,12 @@ pub trait Store: 'static {
     /// The result of a command, including any mistake of the client.
     type Output: Serialize + DeserializeOwned + Send + 'static;
 
-    /// All tables, indexes and sequences, as [`tables!`] lists them. An access to another one fails. There is
-    /// at most one [`FeedTable`], and one outbox from [`OutboxTable::new`].
+    /// All tables, indexes, sequences and schedules, as [`tables!`] lists them. An access to another one
+    /// fails. There is at most one [`FeedTable`], and one outbox from [`OutboxTable::new`].
     const TABLES: &[&dyn AnyTable];
 
-    /// The version of the schema. Raise it for a new index or queue, for a drop, and before rows use a new
-    /// field or variant. It begins once all members have it and its indexes are ready. Default: 1.
+    /// The version of the schema. Raise it for a new index, queue or schedule, for a drop, and before rows
+    /// use a new field or variant. It begins once all members have it and its indexes are ready. Default: 1.
     const VERSION: u32 = 1;
 
     /// The size of the database's cache. A node needs two while it installs a snapshot. Default: 64 MiB.
@@ -165,7 +171,7 @@ pub trait Store: 'static {
     }
 
     /// See [`StateMachine::next_deadline`](raft_actor::StateMachine::next_deadline). Keep the deadlines in an
-    /// [`Index`] whose keys begin with the time, and return the first one.
+    /// [`Index`] whose keys begin with the time, and return the first one. For dates, use a [`Schedule`].
     fn next_deadline(tables: &View<'_>) -> StoreResult<Option<ClusterTime>> {
         let _ = tables;
         Ok(None)

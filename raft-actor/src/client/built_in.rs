@@ -40,8 +40,10 @@ impl<S: BatchStateMachine> Node<Sessions<S>> {
     /// Does the same as [`Node::deliver_outbox`], with up to `concurrency` calls of `send` at a time. The
     /// events lose their order, so the receiver must remember each key, not only the highest number.
     ///
-    /// The leader sends one page of at most 256 events or 256 KiB, and then the next. An event that fails or
-    /// hangs blocks the later pages. Each failure halves the concurrency, and each success raises it by one.
+    /// A failing event delays no other. It has its own backoff, which a [`RetryAfter`](crate::RetryAfter)
+    /// prolongs. Retries get at most half of the calls, and at most 100 of them fail per second. In memory,
+    /// the events that have passed a failing one still count towards the capacity, and a new leader repeats
+    /// them.
     ///
     /// # Panics
     ///

@@ -76,16 +76,24 @@ pub trait AnyNode: Send + Sync {
     fn erase_purged(&self) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async { Err("this kind of node can't erase its log".to_owned()) })
     }
-    /// Returns the key and the text of the oldest events in an outbox. This and the next method are public
-    /// only for the admin routes.
+    /// Returns the oldest events in an outbox, or the failing ones. This and the next method are public only
+    /// for the admin routes.
     #[doc(hidden)]
-    fn waiting_events(&self, _outbox: String) -> BoxFuture<'_, Result<Vec<(String, String)>, String>> {
+    fn waiting_events(
+        &self,
+        _outbox: String,
+        _only_failing: bool,
+    ) -> BoxFuture<'_, Result<Vec<outbox::ListedEvent>, String>> {
         Box::pin(async { Ok(Vec::new()) })
     }
-    /// Returns `false` unless the key is that of the oldest event, in the state or in a shard.
+    /// Returns the keys of the events that this group has skipped.
     #[doc(hidden)]
-    fn skip_event(&self, _outbox: String, _key: String) -> BoxFuture<'_, Result<bool, WriteError>> {
-        Box::pin(async { Ok(false) })
+    fn skip_events(
+        &self,
+        _outbox: String,
+        _keys: Vec<String>,
+    ) -> BoxFuture<'_, Result<Vec<String>, WriteError>> {
+        Box::pin(async { Ok(Vec::new()) })
     }
     /// Founds a cluster with these members, unless this node has a history. Returns whether it has done so.
     /// This is public only for the admin routes.
@@ -245,12 +253,20 @@ impl<S: BatchStateMachine> AnyNode for Node<S> {
         purge::erase_purged(self.cast())
     }
 
-    fn waiting_events(&self, outbox: String) -> BoxFuture<'_, Result<Vec<(String, String)>, String>> {
-        outbox::waiting_events(self.cast(), outbox)
+    fn waiting_events(
+        &self,
+        outbox: String,
+        only_failing: bool,
+    ) -> BoxFuture<'_, Result<Vec<outbox::ListedEvent>, String>> {
+        outbox::waiting_events(self.cast(), outbox, only_failing)
     }
 
-    fn skip_event(&self, outbox: String, key: String) -> BoxFuture<'_, Result<bool, WriteError>> {
-        outbox::skip_event(self.cast(), outbox, key)
+    fn skip_events(
+        &self,
+        outbox: String,
+        keys: Vec<String>,
+    ) -> BoxFuture<'_, Result<Vec<String>, WriteError>> {
+        outbox::skip_events(self.cast(), outbox, keys)
     }
 }
 

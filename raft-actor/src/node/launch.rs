@@ -383,7 +383,8 @@ impl Parts {
         let addresses = (self.members.into_iter().collect(), self.process_address);
         let peers = Peers::new(start_replicator, addresses, expected_peers.clone(), &raft, &config);
         let (to_log, to_applier, erasures) = (log_store.clone(), applier.clone(), snapshotter.clone());
-        let actors = Actors { election_timer, log_store: to_log, applier: to_applier, begun, answered, snapshotter };
+        let actors =
+            Actors { election_timer, log_store: to_log, applier: to_applier, begun, answered, snapshotter };
         let (core, permits, run) = ((raft, machine_type), write_permits.clone(), runtime.random() as u32);
         let actor = Consensus::new(core, config.clone(), actors, peers, shutdown.clone(), permits, run);
         let share: Option<SnapshotShare> = (self.groups.as_ref()).map(|groups| {

@@ -2,9 +2,13 @@
 
 mod backlog;
 mod delivery;
+mod drain;
 mod gate;
+mod leading;
 mod registry;
+mod retry_after;
 mod steering;
+mod tracker;
 mod trend;
 
 use std::any::Any;
@@ -13,11 +17,13 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 pub(super) use self::registry::Registry;
-pub(super) use self::steering::{skip_event, waiting_events};
+pub(super) use self::steering::{skip_events, waiting_events};
 pub(crate) use self::{
     delivery::{Delivery, Outboxes},
     registry::declared_outboxes,
+    tracker::Acknowledgement,
 };
+pub use self::{retry_after::RetryAfter, steering::ListedEvent};
 use super::{FeedEvent, Node, Untyped, downcast};
 use crate::{
     actors::messages::Pending,
@@ -55,24 +61,25 @@ impl<S: BatchStateMachine> Node<S> {
         E: Serialize + DeserializeOwned,
         F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
     {
-        let acknowledge =
-            Box::new(move |node: &Node<S>, term, number| node.submit(term, acknowledgement(number)));
+        let acknowledge = Box::new(move |node: &Node<S>, term, it: &Acknowledgement| {
+            node.submit(term, acknowledgement(it.through))
+        });
         self.start_delivery(Delivery::new(name, None, Single { acknowledge }, 1, send));
     }
 
-    /// Starts the delivery of a named outbox. `encode` returns the command that acknowledges a number.
+    /// Starts the delivery of a named outbox. `encode` returns the command of an acknowledgement.
     pub(crate) fn deliver_named<E, F>(
         &self,
         name: &'static str,
-        encode: fn(&str, u64) -> Bytes,
+        encode: fn(&str, u64, &[u64]) -> Bytes,
         concurrency: usize,
         send: impl Fn(FeedEvent<E>) -> F + Send + Sync + 'static,
     ) where
         E: Serialize + DeserializeOwned,
         F: Future<Output = Result<(), StateMachineError>> + Send + 'static,
     {
-        let acknowledge = Box::new(move |node: &Node<S>, term, number| {
-            node.submit_encoded(term, 1, Ok(encode(name, number)))
+        let acknowledge = Box::new(move |node: &Node<S>, term, it: &Acknowledgement| {
+            node.submit_encoded(term, 1, Ok(encode(name, it.through, &it.singles)))
         });
         self.start_delivery(Delivery::new(name, Some(name), Single { acknowledge }, concurrency, send));
     }
@@ -83,8 +90,11 @@ impl<S: BatchStateMachine> Node<S> {
     }
 }
 
-type Acknowledge<S> =
-    Box<dyn Fn(&Node<S>, Option<Term>, u64) -> Pending<<S as BatchStateMachine>::Output> + Send + Sync>;
+type Acknowledge<S> = Box<
+    dyn Fn(&Node<S>, Option<Term>, &Acknowledgement) -> Pending<<S as BatchStateMachine>::Output>
+        + Send
+        + Sync,
+>;
 
 /// The outbox of a state without shards.
 struct Single<S: BatchStateMachine> {
@@ -105,9 +115,9 @@ impl<S: BatchStateMachine> Outboxes for Single<S> {
         node: &Node<Untyped>,
         term: Option<Term>,
         _: Option<ShardId>,
-        number: u64,
+        acknowledgement: &Acknowledgement,
     ) -> BoxFuture<'static, Result<bool, WriteError>> {
-        let pending = (self.acknowledge)(&node.cast(), term, number);
+        let pending = (self.acknowledge)(&node.cast(), term, acknowledgement);
         Box::pin(async { pending.result().await.map(|_| true) })
     }
 }

@@ -40,6 +40,10 @@ impl Failures {
     }
 }
 
+pub(super) fn backoff() -> Backoff {
+    Backoff::new(DELAY_MIN, DELAY_MAX)
+}
+
 /// Counts the failures of a task in a row. Dropping it ends their report.
 pub(super) struct Retry {
     node: Arc<Shared>,
@@ -54,7 +58,7 @@ pub(super) struct Retry {
 impl Retry {
     pub(super) fn new(node: Arc<Shared>, name: &'static str, grace: Duration) -> Retry {
         let id = node.failures.next_id.fetch_add(1, Ordering::Relaxed);
-        Retry { node, id, name, grace, backoff: Backoff::new(DELAY_MIN, DELAY_MAX), failing_since: None }
+        Retry { node, id, name, grace, backoff: backoff(), failing_since: None }
     }
 
     pub(super) fn is_failing(&self) -> bool {

@@ -72,7 +72,7 @@ pub(super) fn admit<S: BatchStateMachine, C>(
                 reply(Outcome::Done)
             }
             BuiltIn::Forget(key, expires) => reply(table.keys.forget_retryable::<S>(at.time, &key, expires)),
-            BuiltIn::Acknowledge { outbox, number } => Admission::Acknowledge(outbox, number),
+            BuiltIn::Acknowledge { outbox, number, .. } => Admission::Acknowledge(outbox, number),
             BuiltIn::Correct(correction) => Admission::Correct(correction),
         },
     }

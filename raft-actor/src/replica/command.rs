@@ -127,8 +127,8 @@ pub(crate) enum BuiltIn<C> {
     Release(KeyUse),
     /// Removes a key whose output is retryable, if it has this expiry. With the expiry 0, it only asks.
     Forget(KeyUse, ClusterTime),
-    /// Records that an outbox has delivered its events up to this number.
-    Acknowledge { outbox: String, number: u64 },
+    /// Records that an outbox has delivered its events up to this number, and some later ones.
+    Acknowledge { outbox: String, number: u64, singles: Vec<u64> },
     /// Changes a row of the store for an operator.
     Correct(Box<Correction>),
 }
@@ -173,8 +173,8 @@ impl<C> SessionCommand<C> {
                 BuiltIn::Claim(key) => BuiltIn::Claim(key),
                 BuiltIn::Release(key) => BuiltIn::Release(key),
                 BuiltIn::Forget(key, expires) => BuiltIn::Forget(key, expires),
-                BuiltIn::Acknowledge { ref outbox, number } => {
-                    BuiltIn::Acknowledge { outbox: outbox.clone(), number }
+                BuiltIn::Acknowledge { ref outbox, number, ref singles } => {
+                    BuiltIn::Acknowledge { outbox: outbox.clone(), number, singles: singles.clone() }
                 }
                 BuiltIn::Correct(ref correction) => BuiltIn::Correct(correction.clone()),
             }),
@@ -205,7 +205,9 @@ impl<C> SessionCommand<C> {
                 BuiltIn::Claim(key) => BuiltIn::Claim(key),
                 BuiltIn::Release(key) => BuiltIn::Release(key),
                 BuiltIn::Forget(key, expires) => BuiltIn::Forget(key, expires),
-                BuiltIn::Acknowledge { outbox, number } => BuiltIn::Acknowledge { outbox, number },
+                BuiltIn::Acknowledge { outbox, number, singles } => {
+                    BuiltIn::Acknowledge { outbox, number, singles }
+                }
                 BuiltIn::Correct(correction) => BuiltIn::Correct(correction),
             }),
         })

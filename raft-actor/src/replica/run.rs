@@ -19,17 +19,21 @@ use crate::{
     executed::{Executed, HEADER_BYTES_MAX, Verdict, Work},
     state_machine::{
         Allowance, Corrected, Encoding, Position, StateMachineError, discard,
-        execution::{Done, KeepAnswer, Run, Runner, Task, Undone},
+        execution::{Done, DueKey, KeepAnswer, Run, Runner, Task, Undone},
     },
     types::{ClusterTime, LogId, LogIndex},
 };
 
+/// A run takes no further request after this time, so that the disks work while the next one executes.
+const RUN_TIME: Duration = Duration::from_millis(5);
 /// A run ends after the entry that reaches this size.
 const RUN_BYTES: usize = 1 << 20;
 /// A larger output reaches its client, but not the log.
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 /// How long a deadline waits that is still due after `fire`, if no client writes.
 const OVERDUE_MAX: Duration = Duration::from_secs(1);
+/// How many due keys a run takes, even if they need no time.
+const DUE_KEYS_MAX: usize = 512;
 
 /// The result of a request, without its type.
 pub(super) enum Answer {
@@ -58,10 +62,11 @@ impl Execution<'_, '_> {
         if requests.is_empty() && (!self.run.order.is_log_empty || is_due(store.deadline(now)?)) {
             self.own_work(store)?;
         }
+        self.due_keys(store, !requests.is_empty())?;
         for (request, allowance) in &requests {
             self.own_work(store)?;
             self.request(store, request, allowance.as_ref())?;
-            if self.run.result.ends_series || self.bytes >= RUN_BYTES || (self.run.is_over)() {
+            if self.run.result.ends_series || self.bytes >= RUN_BYTES || (self.run.has_taken)(RUN_TIME) {
                 break;
             }
         }
@@ -70,11 +75,14 @@ impl Execution<'_, '_> {
             self.tick(store, Work::Catalog)?;
         }
         let deadline: Option<ClusterTime> = store.deadline(now)?;
-        if deadline.is_some() && self.run.order.keeps_time && self.run.result.entries.is_empty() {
+        let next_key: Option<ClusterTime> = store.time_until_due_key()?.map(|it| now.after(it));
+        if deadline.or(next_key).is_some() && self.run.order.keeps_time && self.run.result.entries.is_empty()
+        {
             self.push(self.entry(Work::Time));
         }
         self.run.result.due = deadline;
-        self.run.result.deadline = deadline.map(|it| if it > now { it } else { now.after(OVERDUE_MAX) });
+        let deadline = deadline.map(|it| if it > now { it } else { now.after(OVERDUE_MAX) });
+        self.run.result.deadline = deadline.into_iter().chain(next_key).min();
         self.run.result.problem = store.problem();
         Ok(())
     }
@@ -90,7 +98,7 @@ impl Execution<'_, '_> {
     }
 
     fn entry(&self, work: Work) -> Executed<'static> {
-        let (date, verdict) = (self.run.date, Verdict::Applied);
+        let (date, verdict) = (self.run.setup.date, Verdict::Applied);
         Executed { date, work, verdict, erases: false, request: &[], output: &[], rows: &[] }
     }
 
@@ -105,6 +113,23 @@ impl Execution<'_, '_> {
         [Work::Catalog, Work::Step, Work::Catalog, Work::Fire]
             .into_iter()
             .try_for_each(|work| self.tick(store, work))
+    }
+
+    /// Runs the keys that a schedule has due. Waiting requests keep half of the run.
+    fn due_keys(&mut self, store: &mut dyn Runner, has_requests: bool) -> Result<(), StateMachineError> {
+        let share: u32 = if has_requests { 2 } else { 1 };
+        for _ in 0..DUE_KEYS_MAX {
+            if store.time_until_due_key()? != Some(Duration::ZERO) {
+                break;
+            }
+            self.tick(store, Work::Catalog)?;
+            let Some(DueKey { key, verdict, rows }) = store.run_due_key(self.position())? else { break };
+            self.push(Executed { verdict, output: &key, rows: &rows, ..self.entry(Work::DueKey) });
+            if self.bytes >= RUN_BYTES / share as usize || (self.run.has_taken)(RUN_TIME / share) {
+                break;
+            }
+        }
+        Ok(())
     }
 
     fn tick(&mut self, store: &mut dyn Runner, work: Work) -> Result<(), StateMachineError> {
@@ -123,8 +148,8 @@ impl Execution<'_, '_> {
         let (at, (head, command)) = (self.position(), SessionCommand::take_head(request)?);
         let (retries, command): (Retries, Bytes) = (Retries::of(&head), request.slice_ref(command));
         let task: Option<Task<'_>> = match &head {
-            SessionCommand::BuiltIn(BuiltInCommand(BuiltIn::Acknowledge { outbox, number })) => {
-                Some(Task::Acknowledge(outbox, *number))
+            SessionCommand::BuiltIn(BuiltInCommand(BuiltIn::Acknowledge { outbox, number, singles })) => {
+                Some(Task::Acknowledge(outbox, *number, singles))
             }
             SessionCommand::BuiltIn(BuiltInCommand(BuiltIn::Correct(it))) => Some(Task::Correct(it)),
             head if head.command().is_none() => None,

@@ -32,6 +32,8 @@ enum Logged<'a> {
     SecondClaim(KeyUse),
     Forget(KeyUse, ClusterTime),
     Correct(Cow<'a, Correction>),
+    /// Only an executed entry has it.
+    AcknowledgeSingles(&'a str, u64, Cow<'a, [u64]>),
 }
 
 /// The number of the variant [`Logged::Correct`].
@@ -94,7 +96,10 @@ impl SessionCommand<()> {
             Logged::SecondClaim(key) => BuiltIn::Claim(LoggedKey::Second(key)),
             Logged::Release(key) => BuiltIn::Release(key),
             Logged::Forget(key, expires) => BuiltIn::Forget(key, expires),
-            Logged::Acknowledge(outbox, number) => BuiltIn::Acknowledge { outbox: outbox.to_owned(), number },
+            Logged::Acknowledge(outbox, number) => BuiltIn::acknowledging(outbox, number, &[]),
+            Logged::AcknowledgeSingles(outbox, number, singles) => {
+                BuiltIn::acknowledging(outbox, number, &singles)
+            }
             Logged::Correct(correction) => BuiltIn::Correct(Box::new(correction.into_owned())),
         });
         if head.command().is_none() && !rest.is_empty() {
@@ -113,7 +118,10 @@ impl BuiltIn<()> {
             BuiltIn::Claim(LoggedKey::Second(key)) => Logged::SecondClaim(key),
             BuiltIn::Release(key) => Logged::Release(key),
             BuiltIn::Forget(key, expires) => Logged::Forget(key, expires),
-            BuiltIn::Acknowledge { ref outbox, number } => Logged::Acknowledge(outbox, number),
+            BuiltIn::Acknowledge { ref outbox, number, ref singles } => match singles.is_empty() {
+                true => Logged::Acknowledge(outbox, number),
+                false => Logged::AcknowledgeSingles(outbox, number, singles.into()),
+            },
             BuiltIn::Correct(ref correction) => Logged::Correct(Cow::Borrowed(correction)),
         }
     }
@@ -123,8 +131,12 @@ impl BuiltIn<()> {
         SessionCommand::from(self).encode_between(&[], command)
     }
 
-    pub(crate) fn acknowledgement(outbox: &str, number: u64) -> Bytes {
-        let command = BuiltIn::Acknowledge { outbox: outbox.to_owned(), number };
+    fn acknowledging(outbox: &str, number: u64, singles: &[u64]) -> BuiltIn<()> {
+        BuiltIn::Acknowledge { outbox: outbox.to_owned(), number, singles: singles.to_vec() }
+    }
+
+    pub(crate) fn acknowledgement(outbox: &str, number: u64, singles: &[u64]) -> Bytes {
+        let command = BuiltIn::acknowledging(outbox, number, singles);
         command.encode_before(&[]).expect("postcard encodes text and numbers")
     }
 }

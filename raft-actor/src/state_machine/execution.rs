@@ -8,6 +8,7 @@
 use std::{
     any::Any,
     sync::{Arc, atomic::AtomicBool},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -15,7 +16,7 @@ use bytes::Bytes;
 use super::{Allowance, Correction, Position, RecordChange, StateMachineError};
 use crate::{
     error::WriteError,
-    executed::Work,
+    executed::{Executed, Verdict, Work},
     types::{ClusterTime, LogId, LogIndex},
 };
 
@@ -55,11 +56,10 @@ pub(crate) struct RunResult {
 pub struct Run<'a> {
     pub(crate) order: RunOrder,
     pub(crate) setup: RunSetup,
-    /// Unix time in milliseconds.
-    pub(crate) date: u64,
     /// Without this, a failure of the application stops the node.
     pub(crate) survives_failures: bool,
-    pub(crate) is_over: &'a dyn Fn() -> bool,
+    /// Returns whether the run has taken at least this long.
+    pub(crate) has_taken: &'a dyn Fn(Duration) -> bool,
     pub(crate) result: RunResult,
 }
 
@@ -71,6 +71,8 @@ pub struct RunSetup {
     /// See `RunOrder::is_fresh`.
     pub is_fresh: bool,
     pub entry_bytes_max: usize,
+    /// The leader's Unix time, in milliseconds.
+    pub date: u64,
     /// Each written row sets this, so that a large command does not count as hanging.
     pub progress: Arc<AtomicBool>,
 }
@@ -96,12 +98,12 @@ pub trait Executor {
     /// Begins the version of this build at once, with all its indexes.
     fn begin_rehearsal(&mut self) -> Result<(), StateMachineError>;
 
-    /// Runs the work of an entry again, and then writes the logged `rows` instead of its own.
+    /// Runs the work of an entry again, and then writes the logged rows instead of its own.
     fn rehearse(
         &mut self,
         at: Position,
         work: Option<Rerun<'_>>,
-        rows: &[u8],
+        logged: Executed<'_>,
     ) -> Result<Option<Rehearsed>, StateMachineError>;
 }
 
@@ -109,6 +111,7 @@ pub trait Executor {
 pub enum Rerun<'a> {
     Command(&'a [u8]),
     Fire,
+    DueKey(&'a [u8]),
 }
 
 /// What this build would have done instead of a logged entry.
@@ -144,6 +147,12 @@ pub trait Runner {
     /// Returns when [`Runner::tick`] has work again.
     fn deadline(&mut self, now: ClusterTime) -> Result<Option<ClusterTime>, StateMachineError>;
 
+    /// Returns how long it takes until a schedule has a key due.
+    fn time_until_due_key(&mut self) -> Result<Option<Duration>, StateMachineError>;
+
+    /// Runs the key that has been due for longest, as one transaction.
+    fn run_due_key(&mut self, at: Position) -> Result<Option<DueKey>, StateMachineError>;
+
     /// Returns why the store's own work does not advance.
     fn problem(&self) -> Option<String>;
 }
@@ -151,8 +160,15 @@ pub trait Runner {
 #[derive(Clone, Copy)]
 pub enum Task<'a> {
     Command(&'a Bytes),
-    Acknowledge(&'a str, u64),
+    Acknowledge(&'a str, u64, &'a [u64]),
     Correct(&'a Correction),
+}
+
+pub struct DueKey {
+    /// The key of its row in the schedule.
+    pub key: Vec<u8>,
+    pub verdict: Verdict,
+    pub rows: Vec<u8>,
 }
 
 /// A request with a result.

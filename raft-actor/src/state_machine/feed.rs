@@ -201,6 +201,12 @@ impl<E> Default for Outbox<E> {
     }
 }
 
+/// The number of an undelivered event, and its encoding, or why it has none.
+pub(crate) type WaitingEvent = (u64, Result<Bytes, String>);
+
+pub(crate) const NO_OUTBOX: &str =
+    "the state has no outbox; return the view of an `Outbox` from `outbox_view`";
+
 /// The access of a node to a [`Feed`] or an [`Outbox`] with any type of events.
 #[derive(Clone, Copy)]
 pub struct FeedView<'a> {
@@ -211,6 +217,8 @@ pub struct FeedView<'a> {
     pub(crate) delivered: Option<u64>,
     pub(crate) waiting: u64,
     pub(crate) capacity: u64,
+    /// Whether an acknowledgement can name single events.
+    pub(crate) takes_singles: bool,
     /// The name with which the idempotency keys of the events begin.
     pub(crate) key_prefix: Option<&'static str>,
 }
@@ -227,10 +235,19 @@ impl<'a> FeedView<'a> {
     }
 
     fn new(queue: &'a dyn Queue, last: u64, dropped: u64, delivered: Option<u64>) -> FeedView<'a> {
-        FeedView { queue, last, dropped, delivered, waiting: 0, capacity: 1, key_prefix: None }
+        FeedView {
+            queue,
+            last,
+            dropped,
+            delivered,
+            waiting: 0,
+            capacity: 1,
+            takes_singles: false,
+            key_prefix: None,
+        }
     }
 
-    /// Sets the number of undelivered events. This and the next method are public only for `raft-service`.
+    /// Sets the number of undelivered events. This and the next two methods are public only for `raft-service`.
     #[doc(hidden)]
     pub fn with_backlog(self, waiting: u64, capacity: u64) -> FeedView<'a> {
         FeedView { waiting, capacity, ..self }
@@ -241,9 +258,27 @@ impl<'a> FeedView<'a> {
         FeedView { key_prefix: Some(name), ..self }
     }
 
-    /// Also works if the event can't be encoded.
-    pub(crate) fn first_waiting(self) -> Option<u64> {
-        self.queue.first_after(self.delivered?)
+    #[doc(hidden)]
+    pub fn with_single_acknowledgements(self, takes_singles: bool) -> FeedView<'a> {
+        FeedView { takes_singles, ..self }
+    }
+
+    /// Returns up to `count` undelivered events after a number, but at most a page.
+    pub(crate) fn waiting_after(self, number: u64, count: usize) -> Result<Vec<WaitingEvent>, String> {
+        let number: u64 = number.max(self.delivered.unwrap_or(0));
+        match Page::after(self, number, count) {
+            Ok(page) => Ok(page.events.into_iter().map(|(number, value)| (number, Ok(value))).collect()),
+            Err(reason) => match self.queue.first_after(number) {
+                Some(first) => Ok(vec![(first, Err(reason))]),
+                None => Err(reason),
+            },
+        }
+    }
+
+    /// Returns the event with this number, unless it is delivered.
+    pub(crate) fn waiting_event(self, number: u64) -> Option<WaitingEvent> {
+        let first = self.waiting_after(number.saturating_sub(1), 1).map(|mut events| events.pop());
+        first.unwrap_or_else(|reason| Some((number, Err(reason)))).filter(|(it, _)| *it == number)
     }
 
     pub(crate) fn is_same_queue(self, other: FeedView<'_>) -> bool {
@@ -261,7 +296,7 @@ impl<'a> FeedView<'a> {
 
 trait Queue {
     fn contains(&self, number: u64) -> bool;
-    fn encode_after(&self, number: u64) -> Result<Vec<(u64, Bytes)>, StateMachineError>;
+    fn encode_after(&self, number: u64, count: usize) -> Result<Vec<(u64, Bytes)>, StateMachineError>;
 
     /// A table knows no number of an event that it can't decode.
     fn first_after(&self, _: u64) -> Option<u64> {
@@ -288,9 +323,9 @@ impl<E: Serialize> Queue for Feed<E> {
         self.events.binary_search_by_key(&number, |(it, _)| *it).is_ok()
     }
 
-    fn encode_after(&self, number: u64) -> Result<Vec<(u64, Bytes)>, StateMachineError> {
+    fn encode_after(&self, number: u64, count: usize) -> Result<Vec<(u64, Bytes)>, StateMachineError> {
         let (mut encoded, mut size) = (Vec::new(), 0);
-        for (number, event) in self.events.range(self.count_through(number)..).take(PAGE_EVENTS_MAX) {
+        for (number, event) in self.events.range(self.count_through(number)..).take(count) {
             let bytes = match Encoding::MessagePack.encode(event) {
                 // The next page reports the error.
                 Err(_) if !encoded.is_empty() => break,
@@ -317,14 +352,14 @@ impl<F: Fn(u64, &mut dyn FnMut(u64, Vec<u8>) -> bool) -> Result<(), StateMachine
         read.is_err() || first == Some(number)
     }
 
-    fn encode_after(&self, number: u64) -> Result<Vec<(u64, Bytes)>, StateMachineError> {
+    fn encode_after(&self, number: u64, count: usize) -> Result<Vec<(u64, Bytes)>, StateMachineError> {
         let (mut encoded, mut size) = (Vec::new(), 0);
         let read = self(number.saturating_add(1), &mut |number, bytes| {
             size += bytes.len();
             if size <= PAGE_BYTES_MAX || encoded.is_empty() {
                 encoded.push((number, bytes.into()));
             }
-            size < PAGE_BYTES_MAX && encoded.len() < PAGE_EVENTS_MAX
+            size < PAGE_BYTES_MAX && encoded.len() < count
         });
         // The reader gets the events before an error first.
         if encoded.is_empty() { read.map(|()| encoded) } else { Ok(encoded) }
@@ -349,19 +384,25 @@ impl Page {
         let feed = feed.ok_or("the state has no change feed; implement `change_feed`")?;
         let known = after.filter(|after| *after == feed.dropped || feed.queue.contains(*after));
         let after = known.unwrap_or(feed.last);
-        if with_events { Page::after(feed, after) } else { Ok(Page { after, events: Vec::new() }) }
+        if with_events {
+            Page::after(feed, after, usize::MAX)
+        } else {
+            Ok(Page { after, events: Vec::new() })
+        }
     }
 
     /// Returns the first undelivered events of an outbox.
     pub(crate) fn undelivered(feed: Option<FeedView<'_>>) -> Result<Page, String> {
         match feed {
-            Some(feed @ FeedView { delivered: Some(delivered), .. }) => Page::after(feed, delivered),
-            _ => Err("the state has no outbox; return the view of an `Outbox` from `outbox_view`".to_owned()),
+            Some(feed @ FeedView { delivered: Some(delivered), .. }) => {
+                Page::after(feed, delivered, usize::MAX)
+            }
+            _ => Err(NO_OUTBOX.to_owned()),
         }
     }
 
-    fn after(feed: FeedView<'_>, after: u64) -> Result<Page, String> {
-        match guarded(|| feed.queue.encode_after(after)) {
+    fn after(feed: FeedView<'_>, after: u64, count: usize) -> Result<Page, String> {
+        match guarded(|| feed.queue.encode_after(after, count.min(PAGE_EVENTS_MAX))) {
             Ok(events) => Ok(Page { after, events }),
             Err(reason) => Err(format!("cannot encode an event after number {after}: {reason}")),
         }

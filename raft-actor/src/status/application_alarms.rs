@@ -38,7 +38,8 @@ fn failing_task(name: &str, reason: &str) -> Alarm {
     if let Some(key) = undelivered_key(reason) {
         message += &format!(
             ". The leader keeps retrying, so check the receiver. If it will never accept this event, \
-             discard the event with `raftctl outbox skip {name} {key}`."
+             discard the event with `raftctl outbox skip {name} {key}`. `raftctl outbox list {name} \
+             --failing` shows all failing events."
         );
     }
     ProblemKind::TaskFailing.alarm(message)

@@ -7,7 +7,7 @@ use raft_actor::{
     Batch, BatchStateMachine, ClusterTime, Digest, Encoding, Position, SnapshotView, StateMachineError,
     internal::{
         Backend, KeyBackend, MachineInfo, ReadView, SharedMonitor,
-        execution::{Executor, Rehearsed, Rerun, RowSource, RunSetup, RunWork},
+        execution::{Executed, Executor, Rehearsed, Rerun, RowSource, RunSetup, RunWork},
     },
     state_machine::{BatchEntry, BatchSource, RecordChange, Records},
 };
@@ -43,9 +43,9 @@ impl<const BUILD: u8> Executor for Observed<BUILD> {
         &mut self,
         at: Position,
         work: Option<Rerun<'_>>,
-        rows: &[u8],
+        logged: Executed<'_>,
     ) -> Result<Option<Rehearsed>, StateMachineError> {
-        self.0.rehearse(at, work, rows)
+        self.0.rehearse(at, work, logged)
     }
 }
 

@@ -18,47 +18,17 @@ use raft_actor::{
         offline::{Replayer, replayer},
     },
     node::AnyNode,
-    runtime::{Affinity, BlockingWork, BoxFuture, Runtime, SharedRuntime, Timer, sleep},
-    types::Time,
+    runtime::{Affinity, SharedRuntime, sleep},
 };
 use raft_actor_testkit::{MemoryLog, MemorySnapshots, Network, SimRuntime, simulation::Disk};
 use raft_storage_file::{simulation::SimulatedStorage, store::StoreMachine};
 
 use super::{ledger::Ledger, observed::Observed, share::Share};
-use crate::support::Machines;
+use crate::support::{Machines, Skewed};
 
 pub(super) const NODES: [u64; 3] = [1, 2, 3];
 pub(super) const ARCHIVE_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) const BACKUP_INTERVAL: Duration = Duration::from_secs(90);
-
-/// Adds milliseconds to the wall clock of a machine.
-struct Skewed(SharedRuntime, Arc<AtomicI64>);
-
-impl Runtime for Skewed {
-    fn spawn(&self, name: &'static str, place: Affinity, task: BoxFuture<'static, ()>) {
-        self.0.spawn(name, place, task);
-    }
-
-    fn blocking(&self, name: &'static str, work: BlockingWork) -> BoxFuture<'static, ()> {
-        self.0.blocking(name, work)
-    }
-
-    fn now(&self) -> Time {
-        self.0.now()
-    }
-
-    fn unix_time(&self) -> Duration {
-        Duration::from_millis((self.0.unix_time().as_millis() as i64 + self.1.load(Relaxed)) as u64)
-    }
-
-    fn timer(&self) -> Box<dyn Timer> {
-        self.0.timer()
-    }
-
-    fn random(&self) -> u64 {
-        self.0.random()
-    }
-}
 
 #[derive(Default)]
 pub(super) struct Clients {

@@ -5,13 +5,13 @@ use std::{
     cell::Cell,
     hash::{DefaultHasher, Hash, Hasher},
     panic::resume_unwind,
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use raft_actor::{ClusterTime, LogId, Position};
 use raft_actor_testkit::simulator::take_time;
 use raft_storage_file::store::{
-    AnyTable, FeedTable, Store, StoreQueries, StoreResult, Table, Transaction, View,
+    AnyTable, FeedTable, Schedule, Store, StoreQueries, StoreResult, Table, Transaction, View,
 };
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +28,8 @@ pub(super) enum End {
     Erase,
     /// Also sets a deadline, which extends the chain again.
     Schedule,
+    /// Also schedules its id in half a second, which extends the chain again.
+    Later,
     Refuse,
     Retry,
     Duplicate,
@@ -82,6 +84,28 @@ pub(super) struct Chain<const ROWS: bool>;
 const LINKS: Table<u64, Link> = Table::new("links");
 const DUE: Table<u8, ClusterTime> = Table::new("due");
 const EVENTS: FeedTable<Link> = FeedTable::new("events", 20);
+/// The id of a command, and the date that it has asked for.
+const KEYS: Schedule<(u64, u64)> = Schedule::new("keys", run_key);
+
+/// The link of a due key adds this to the id of its command. Its salt says whether it has run early.
+pub(super) const DUE_IDS: u64 = 1 << 40;
+
+/// Returns whether the command of a link has scheduled a key.
+pub(super) fn has_scheduled(link: &Link) -> bool {
+    (1..DUE_IDS).contains(&link.id) && link.salt % 4 == 1
+}
+
+fn millis(tables: &Transaction<'_>) -> u64 {
+    tables.now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64
+}
+
+fn run_key(tables: &mut Transaction<'_>, at: Position, (id, date): (u64, u64)) -> StoreResult<()> {
+    extend(tables, at, DUE_IDS + id, u64::from(millis(tables) < date))?;
+    if id.is_multiple_of(5) && (date..date + 500).contains(&millis(tables)) {
+        resume_unwind(Box::new("a bug"));
+    }
+    Ok(())
+}
 
 fn last(tables: &View<'_>) -> StoreResult<Link> {
     Ok(tables.range(LINKS, ..)?.next_back().transpose()?.map(|(_, link)| link).unwrap_or_default())
@@ -97,7 +121,7 @@ fn extend(tables: &mut Transaction<'_>, at: Position, id: u64, salt: u64) -> Sto
 impl<const ROWS: bool> Store for Chain<ROWS> {
     type Command = Command;
     type Output = Output;
-    const TABLES: &[&dyn AnyTable] = &[&LINKS, &DUE, &EVENTS];
+    const TABLES: &[&dyn AnyTable] = &[&LINKS, &DUE, &EVENTS, &KEYS];
     const LOGS_ROWS: bool = ROWS;
 
     fn apply(tables: &mut Transaction<'_>, at: Position, command: Command) -> StoreResult<Output> {
@@ -105,11 +129,15 @@ impl<const ROWS: bool> Store for Chain<ROWS> {
         let ends = [End::Schedule, End::Refuse, End::Retry, End::Duplicate, End::Panic];
         let (salt, end) = match command.end {
             End::Random => (fastrand::u64(..), *ends.get(fastrand::usize(..20)).unwrap_or(&End::Keep)),
-            end => (0, end),
+            end => (u64::from(end == End::Later), end),
         };
         let (previous, link) = (last(tables)?, extend(tables, at, command.id, salt)?);
+        if ROWS && salt % 4 == 1 {
+            let date = millis(tables) + 500 + salt / 4 % 2000;
+            tables.schedule(KEYS, &(command.id, date), UNIX_EPOCH + Duration::from_millis(date))?;
+        }
         match end {
-            End::Keep | End::Erase | End::Random => {}
+            End::Keep | End::Erase | End::Later | End::Random => {}
             End::Schedule => tables.insert(DUE, &0, &at.time.after(Duration::from_millis(30)))?,
             End::Refuse => return Ok(Output::Refused(previous)),
             End::Retry => return Ok(Output::Busy),

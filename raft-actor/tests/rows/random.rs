@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::Ordering},
     time::Duration,
 };
 
@@ -15,7 +15,7 @@ use raft_actor::{
 use raft_actor_testkit::{Network, seeds};
 
 use super::{
-    chain::{Command, End, Link, Output},
+    chain::{Command, DUE_IDS, End, Link, Output, has_scheduled},
     site::{NEW, Server, Site, Written, on_site},
 };
 use crate::support::first_seed;
@@ -182,6 +182,7 @@ async fn cause_fault(site: &mut Site, step: u64, seen: &Arc<Mutex<Seen>>) {
     let (other, leader) = (fastrand::u64(1..=4), site.leader().await.unwrap_or(1));
     let (node, victim) = (site.servers[&leader].any(), if fastrand::bool() { leader } else { other });
     let operator = |work| site.runtime.spawn("operator", Affinity::Any, work);
+    site.skews[&victim].store(fastrand::i64(-2000..2000), Ordering::Relaxed);
     match fastrand::u8(..7) {
         0 | 1 => {
             site.crash(victim);
@@ -229,6 +230,10 @@ fn run(seed: u64) -> [u64; 3] {
         for link in chain.iter().filter(|link| link.id > 0) {
             assert_eq!(links.insert(link.id, *link), None, "a command has applied twice");
         }
+        let scheduled = links.values().filter(|link| has_scheduled(link)).map(|link| (DUE_IDS + link.id, 0));
+        let ran = Vec::from_iter(links.range(DUE_IDS..).map(|(id, link)| (*id, link.salt)));
+        assert!(ran.len() > 5, "too few keys have run");
+        assert_eq!(ran, Vec::from_iter(scheduled), "a key is missing, or has run early");
         for (id, outcome) in &seen.outcomes {
             assert_eq!(links.get(id), outcome.as_ref(), "the client of {id} was told something else");
         }

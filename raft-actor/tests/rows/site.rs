@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::AtomicI64},
     time::Duration,
 };
 
@@ -29,7 +29,7 @@ use raft_actor_testkit::{MemoryGroupStorage, Network, SimRuntime, simulation::Di
 use raft_storage_file::{simulation::SimulatedStorage, store::StoreMachine};
 
 use super::chain::{Chain, Command, End, Link, Output, RULE};
-use crate::support::{Machines, simulate};
+use crate::support::{Machines, Skewed, simulate};
 
 pub(super) const OLD: bool = false;
 pub(super) const NEW: bool = true;
@@ -115,6 +115,8 @@ pub(super) struct Site {
     pub(super) machines: Machines,
     pub(super) servers: BTreeMap<u64, Arc<dyn Server>>,
     pub(super) history: Arc<Mutex<History>>,
+    /// How many milliseconds the wall clock of each node is ahead.
+    pub(super) skews: BTreeMap<u64, Arc<AtomicI64>>,
     /// The log with its snapshots, and the files of the store.
     disks: BTreeMap<u64, (MemoryGroupStorage, SimulatedStorage)>,
 }
@@ -136,6 +138,7 @@ impl Site {
             machines: Machines::new(simulator),
             servers: BTreeMap::new(),
             history: Arc::default(),
+            skews: (1..=4).map(|node| (node, Arc::default())).collect(),
             disks: (1..=4)
                 .map(|node| (node, (MemoryGroupStorage::new(), SimulatedStorage::new(0))))
                 .collect(),
@@ -163,7 +166,7 @@ impl Site {
             .storages(storage.open(GroupId(0)).unwrap())
             .transport(self.network.transport(id))
             .observer(Recorder(self.history.clone()))
-            .runtime(self.machines.boot(id))
+            .runtime(Arc::new(Skewed(self.machines.boot(id), self.skews[&node].clone())))
             .config(self.config.clone());
         let members = [1, 2, 3].map(|node| (NodeId(node), Network::address(NodeId(node))));
         let server = if node == 4 { builder.join() } else { builder.members(members) }.start().await.unwrap();

@@ -62,8 +62,12 @@ async fn answer(
         Question::TransferLeadership { to } => json(&local?.transfer_leadership(to).await),
         Question::WantVoters(count) => json(&local?.want_voters(count).await),
         Question::SkipCommand(index) => json(&local?.skip_command(index).await),
-        Question::WaitingEvents(outbox) => json(&outboxes::own_events(&local?, outbox).await),
-        Question::SkipEvent { outbox, key } => json(&outboxes::skip_own(&local?, outbox, key).await),
+        Question::WaitingEvents(outbox) => json(&outboxes::own_events(&local?, outbox, false).await),
+        Question::FailingEvents(outbox) => json(&outboxes::own_events(&local?, outbox, true).await),
+        Question::SkipEvent { outbox, key } => {
+            json(&outboxes::skip_own(&local?, outbox, vec![key]).await.map(|keys| !keys.is_empty()))
+        }
+        Question::SkipEvents { outbox, keys } => json(&outboxes::skip_own(&local?, outbox, keys).await),
         Question::Fault(kind) => json(&faults::stop_this_process(kind)),
         Question::ClientAddress => json(&Ok::<_, ApiError>(process.client_address.get())),
         Question::TakeSnapshot => json(&local?.take_snapshot().await),

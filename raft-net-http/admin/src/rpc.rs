@@ -27,7 +27,9 @@ pub(crate) enum Question {
     /// The answer is a [`NodeStatus`](raft_actor_protocol::NodeStatus).
     Status,
     /// Asks the leader to transfer its leadership.
-    TransferLeadership { to: Option<NodeId> },
+    TransferLeadership {
+        to: Option<NodeId>,
+    },
     /// The answer is a [`SnapshotTaken`](raft_actor_protocol::changes::SnapshotTaken).
     TakeSnapshot,
     /// Removes the history of all groups from the files of the node.
@@ -45,7 +47,16 @@ pub(crate) enum Question {
     /// The answer lists [events](raft_actor_protocol::WaitingEvent) of the outbox with this name.
     WaitingEvents(String),
     /// The answer says whether the group had the event.
-    SkipEvent { outbox: String, key: String },
+    SkipEvent {
+        outbox: String,
+        key: String,
+    },
+    /// The same two for the failing events, and for several keys. The answer has the skipped ones.
+    FailingEvents(String),
+    SkipEvents {
+        outbox: String,
+        keys: Vec<String>,
+    },
     /// Stops the node, if it belongs to a cluster for development.
     Fault(FaultKind),
     /// The answers are server-sent events.

@@ -51,7 +51,9 @@ pub(crate) fn command() -> Command {
         )
         .subcommand(
             Command::new("faulty")
-                .about("Print the rows that the node cannot decode, or for which an index function panics")
+                .about(
+                    "Print the rows that the node cannot decode or index, or the failing keys of a schedule",
+                )
                 .args([name("Name of the table"), limit]),
         )
         .subcommand(

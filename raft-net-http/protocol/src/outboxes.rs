@@ -22,4 +22,7 @@ pub struct WaitingEvent {
     pub key: String,
     /// The first 500 characters of the event, in a notation like JSON.
     pub text: String,
+    /// Why its last attempt has failed, if one has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }

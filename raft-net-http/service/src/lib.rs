@@ -62,8 +62,8 @@ pub use {
     actix_web::{self, web},
     raft_actor::{
         self, BatchStateMachine, ClientConfig, ClusterTime, Consistency, Feed, FeedError, FeedEvent,
-        FeedReader, FeedView, NamedOutbox, Outbox, OutboxFull, Position, Queries, SerdeMachine, ShardId,
-        Sharded, SnapshotView, StateMachine, StateMachineError, Transient, outbox, shards::shard_of,
+        FeedReader, FeedView, NamedOutbox, Outbox, OutboxFull, Position, Queries, RetryAfter, SerdeMachine,
+        ShardId, Sharded, SnapshotView, StateMachine, StateMachineError, Transient, outbox, shards::shard_of,
     },
     raft_actor_admin::{self, prometheus_client},
     raft_actor_client::{

@@ -67,15 +67,23 @@ struct OperatorTables {
     dump: Dump,
     /// That of the build.
     version: u32,
+    entry_bytes_max: usize,
 }
 
 pub(crate) fn serve<S: Store>(
     admin: &Admin,
     node: &Node<Sessions<StoreMachine<S>>>,
     database: SharedMonitor,
+    entry_bytes_max: usize,
 ) {
     let (replica, dump) = (Box::new(node.clone()), Dump::of::<S>());
-    admin.serve_tables(Box::new(OperatorTables { replica, database, dump, version: S::VERSION }));
+    admin.serve_tables(Box::new(OperatorTables {
+        replica,
+        database,
+        dump,
+        version: S::VERSION,
+        entry_bytes_max,
+    }));
 }
 
 impl Tables for OperatorTables {
@@ -130,6 +138,7 @@ impl OperatorTables {
             prefix,
             only_duplicates: duplicates,
             only_faulty: faulty,
+            entry_bytes_max: self.entry_bytes_max,
             after,
             limit,
         };

@@ -14,8 +14,8 @@ use raft_actor_client::ApiError;
 #[doc(inline)]
 pub use raft_storage_file::store::{
     AnyTable, Cursor, CustomKey, FeedTable, Index, Key, MalformedCursor, NotReady, OutboxTable, Page, Prefix,
-    Rows, Scan, Sequence, Store, StoreError, StoreMachine, StoreQueries, StoreResult, Table, Transaction,
-    View, newtype_key, tables,
+    Rows, Scan, Schedule, Sequence, Store, StoreError, StoreMachine, StoreQueries, StoreResult, Table,
+    Transaction, View, newtype_key, tables,
 };
 #[cfg(feature = "simulator")]
 #[doc(inline)]

@@ -328,6 +328,7 @@ fn describe_executed(entry: &[u8]) -> Option<String> {
         Work::Catalog => "tick for the catalog".to_owned(),
         Work::Step => "tick for a fill or a drop".to_owned(),
         Work::Fire => "tick for `fire`".to_owned(),
+        Work::DueKey => "tick for a due key".to_owned(),
         Work::Time => "tick for the time".to_owned(),
     };
     let (mut rows, mut counts): (ChangedRows<'_>, BTreeMap<String, u64>) =
@@ -335,6 +336,7 @@ fn describe_executed(entry: &[u8]) -> Option<String> {
     while let Some((key, _)) = rows.next_row().ok()? {
         let table: String = match &*String::from_utf8_lossy(key.split(|byte| *byte == 0).next()?) {
             "\u{10FFFE}1" => "the catalog".to_owned(),
+            "\u{10FFFE}due1" => "the order of the schedules".to_owned(),
             "\u{10FFFF}" => "the capacities".to_owned(),
             name => format!("{name:?}"),
         };

@@ -7,7 +7,8 @@ use super::{
     error::StoreError,
     key::{Shape, after, row_key},
     page::Cursor,
-    table::{AnyIndex, AnyTable, Kind, Schema},
+    schedule::date_and_key,
+    table::{AnyIndex, AnyTable, Kind, Schema, catalog::due_prefix},
     transaction::View,
 };
 use crate::store_format::Row;
@@ -26,8 +27,10 @@ pub struct Selection {
     pub prefix: Vec<String>,
     /// Keeps only the rows whose key in a unique index is also that of another row.
     pub only_duplicates: bool,
-    /// Keeps only the rows that this build can't decode, or for which an index function panics.
+    /// Keeps only the rows that this build can't decode or index, or the failing keys of a schedule.
     pub only_faulty: bool,
+    /// See `Config::entry_bytes_max`.
+    pub entry_bytes_max: usize,
     /// Where the previous page has ended.
     pub after: Option<Cursor>,
     /// The maximum number of rows.
@@ -75,6 +78,7 @@ impl Catalog {
                 Kind::Index if index.is_some_and(|it| it.is_unique) => "unique index",
                 Kind::Index => "index",
                 Kind::Sequence => "sequence",
+                Kind::Schedule => "schedule",
             };
             if all.iter().all(|it| it.name != name) {
                 all.push(TableInfo {
@@ -113,7 +117,10 @@ impl View<'_> {
         if !matches!(state, TableState::Ready | TableState::HasDuplicates { .. }) {
             return Err(SelectError::Incomplete(state));
         }
-        let (name, index): (Vec<u8>, _) = (row_key(&selection.name, &()), source.as_index());
+        let (is_schedule, index) = (source.identity().1 == Kind::Schedule, source.as_index());
+        let is_by_date: bool = is_schedule && selection.prefix.is_empty();
+        let name: Vec<u8> =
+            if is_by_date { due_prefix(&selection.name) } else { row_key(&selection.name, &()) };
         if selection.only_duplicates && !index.is_some_and(|it| it.info().is_unique) {
             return Err(SelectError::Invalid(format!("`{}` is no unique index", selection.name)));
         }
@@ -144,7 +151,13 @@ impl View<'_> {
             let row: Option<Row> = match index {
                 // The head of a queue is no event.
                 None if key == name && table.identity().1.is_queue() => None,
-                None if selection.only_faulty && !self.is_faulty(&selection.name, &key, &value)? => None,
+                None if is_by_date => self.due_row_for(selection, date_and_key(&key[name.len()..])?.1)?,
+                None if is_schedule => self.due_row_for(selection, key[name.len()..].to_vec())?,
+                None if selection.only_faulty
+                    && !self.is_faulty(&selection.name, (&key, &value), selection.entry_bytes_max)? =>
+                {
+                    None
+                }
                 None => Some((key[name.len()..].to_vec(), value)),
                 Some(index) => {
                     let own: &[u8] = index.key_of_row(&key[name.len()..]).unwrap_or_default();
@@ -162,6 +175,17 @@ impl View<'_> {
         let next: Option<Cursor> =
             entries.peek().map(|_| Cursor::new(&prefix, true, last.split_off(name.len())));
         Ok(Selected { table: table.identity().0, rows: exported(table, rows)?, next })
+    }
+
+    fn due_row_for(
+        &self,
+        Selection { name, only_faulty, .. }: &Selection,
+        key: Vec<u8>,
+    ) -> Result<Option<Row>, StoreError> {
+        if *only_faulty && self.due_row(name, &key)?.is_none_or(|due| due.failed.is_none()) {
+            return Ok(None);
+        }
+        Ok(self.get_raw(&[&row_key(name, &())[..], &key].concat())?.map(|value| (key, value)))
     }
 
     fn row_of(&self, index: &dyn AnyIndex, key: &[u8]) -> Result<Row, StoreError> {

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use super::{
     capacities::CAPACITIES_KEY,
-    entries::{NoEntry, guarded_entry},
+    entries::{Entry, NoEntry, guarded_entries, is_oversized},
     error::{Cause, StoreError, advice_for_rows},
     key::{after, row_key, take_table_name},
     misfits::Effect,
@@ -96,12 +96,18 @@ impl View<'_> {
         Ok(())
     }
 
-    /// Returns whether this build can't decode a row of the table, or an index function panics for it.
-    pub(super) fn is_faulty(&self, table: &str, key: &[u8], value: &[u8]) -> Result<bool, StoreError> {
+    /// Returns whether this build can't decode a row of the table, or no fill can index it.
+    pub(super) fn is_faulty(
+        &self,
+        table: &str,
+        (key, value): (&[u8], &[u8]),
+        entry_bytes_max: usize,
+    ) -> Result<bool, StoreError> {
+        let fits =
+            |index| guarded_entries(index, key, value).is_ok_and(|it| !is_oversized(&it, entry_bytes_max));
         let dropped = &self.catalog()?.dropped;
         let is_used = |it: &&dyn AnyIndex| it.info().table == table && !dropped.contains_key(it.info().name);
-        Ok(self.schema.check_row(key, value).is_err()
-            || self.schema.indexes().filter(is_used).any(|it| guarded_entry(it, key, value).is_err()))
+        Ok(self.schema.check_row(key, value).is_err() || !self.schema.indexes().filter(is_used).all(fits))
     }
 
     /// Notes that the stored entries of an index are not those of this build's function.
@@ -133,27 +139,31 @@ impl View<'_> {
         Ok(table.filter(|it| !dropped.contains_key(it.identity().0)))
     }
 
-    /// Checks that a row has its entry, or can get one.
+    /// Checks that a row has its entries, or can get them.
     fn check_indexed(&self, index: &dyn AnyIndex, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
         let info: &IndexInfo = index.info();
         if self.catalog()?.indexes.get(info.name).is_some_and(|head| head.has_filled(key)) {
             let is_missing: bool = !self.misfits().is_shown((info.name, Effect::Blocks))
-                && match guarded_entry(index, key, value) {
-                    Ok(Some(entry)) => self.get_raw(entry.key())?.is_none(),
-                    Ok(None) | Err(NoEntry::Undecodable(_)) => false,
+                && match guarded_entries(index, key, value) {
+                    Ok(entries) => !self.has_all(&entries)?,
+                    Err(NoEntry::Undecodable(_)) => false,
                     Err(NoEntry::Panicked) => true,
                 };
             is_missing.then(|| self.note_wrong_index(index, key));
         } else if info.until.is_none()
             && !self.misfits().is_shown((info.table, Effect::FailsRows))
-            && guarded_entry(index, key, value).is_err()
+            && guarded_entries(index, key, value).is_err()
         {
             self.misfits().add((info.table, Effect::FailsRows), key, function_has_panicked(info));
         }
         Ok(())
     }
 
-    /// Checks that an entry is that of its row.
+    fn has_all(&self, entries: &[Entry]) -> Result<bool, StoreError> {
+        entries.iter().try_fold(true, |has, entry| Ok(has && self.get_raw(entry.key())?.is_some()))
+    }
+
+    /// Checks that an entry is one of its row.
     fn check_entry(&self, index: &dyn AnyIndex, key: &[u8]) -> Result<(), StoreError> {
         let info: &IndexInfo = index.info();
         if self.catalog()?.indexes.get(info.name).is_none_or(|head| head.is_emptying())
@@ -163,10 +173,10 @@ impl View<'_> {
         }
         let own_key: &[u8] = index.key_of_row(&key[row_key(info.name, &()).len()..]).unwrap_or_default();
         let row: Vec<u8> = [&row_key(info.table, &()), own_key].concat();
-        let fits: bool = match self.get_raw(&row)?.map(|value| guarded_entry(index, &row, &value)) {
-            Some(Ok(Some(entry))) => entry.key() == key,
+        let fits: bool = match self.get_raw(&row)?.map(|value| guarded_entries(index, &row, &value)) {
+            Some(Ok(entries)) => entries.iter().any(|entry| entry.key() == key),
             Some(Err(NoEntry::Undecodable(_))) => true,
-            Some(Ok(None) | Err(NoEntry::Panicked)) | None => false,
+            Some(Err(NoEntry::Panicked)) | None => false,
         };
         (!fits).then(|| self.note_wrong_index(index, key));
         Ok(())

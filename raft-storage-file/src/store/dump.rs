@@ -30,7 +30,6 @@ use self::scratch::ScratchDisk;
 use super::{
     Store, StoreMachine,
     capacities::{CAPACITIES_KEY, Capacities},
-    catalog::CATALOG,
     database::Database,
     export::Export,
     key::{Shape, row_key, take_table_name},
@@ -39,7 +38,10 @@ use super::{
     queue_readers::QueueReaders,
     rehearsal::Offline,
     snapshot::Reader,
-    table::Schema,
+    table::{
+        Schema,
+        catalog::{CATALOG, DUE_ORDER},
+    },
     transaction::{Transaction, View},
     unlisted,
 };
@@ -132,7 +134,8 @@ impl Dump {
 
     /// Returns `None` unless `Store::TABLES` has the table. An import computes the indexes itself.
     pub fn table(self, name: &str) -> Option<TableTypes> {
-        let table = self.schema.named(name).filter(|it| it.as_index().is_none() && name != CATALOG.name)?;
+        let is_own: bool = [CATALOG.name, DUE_ORDER.name].contains(&name);
+        let table = self.schema.named(name).filter(|it| it.as_index().is_none() && !is_own)?;
         let ((name, kind), (key, recode)) = (table.identity(), table.types());
         Some(TableTypes { name, is_queue: kind.is_queue(), recode, key })
     }

@@ -8,6 +8,8 @@ use std::{
     sync::atomic::Ordering,
 };
 
+use raft_actor::internal::execution::ROW_OVERHEAD;
+
 use super::{
     error::{Cause, StoreError},
     key::{after, row_key},
@@ -15,8 +17,10 @@ use super::{
     transaction::{Author, Transaction, View},
 };
 
-#[derive(PartialEq)]
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Entry {
+    /// The position of its index among those of the call.
+    index: usize,
     bytes: Vec<u8>,
     /// Where the row's own key begins.
     own_key_at: usize,
@@ -28,21 +32,27 @@ impl Entry {
     }
 }
 
-/// Why this build can't compute the entry of a row.
+/// Why this build can't compute the entries of a row.
 pub(super) enum NoEntry {
     Undecodable(StoreError),
     Panicked,
 }
 
-/// Returns the entry of a row in one index, and survives a panic of the application.
-pub(super) fn guarded_entry(
-    index: &dyn AnyIndex,
-    key: &[u8],
-    value: &[u8],
-) -> Result<Option<Entry>, NoEntry> {
+/// Returns the size of these entries in the log.
+pub(super) fn size_of_entries(entries: &[Entry]) -> usize {
+    entries.iter().map(|it| it.bytes.len() + ROW_OVERHEAD).sum()
+}
+
+/// Returns whether no step of a fill can log the entries of a row. The catalog needs some room, too.
+pub(super) fn is_oversized(entries: &[Entry], entry_bytes_max: usize) -> bool {
+    size_of_entries(entries) > entry_bytes_max - entry_bytes_max / 16
+}
+
+/// Returns the entries of a row in one index, and survives a panic of the application.
+pub(super) fn guarded_entries(index: &dyn AnyIndex, key: &[u8], value: &[u8]) -> Result<Vec<Entry>, NoEntry> {
     let table: &str = index.info().table;
     match catch_unwind(AssertUnwindSafe(|| entries_of(&[index], key, Some(value)))) {
-        Ok(entries) => entries.map(|mut it| it.pop().flatten()).map_err(NoEntry::Undecodable),
+        Ok(entries) => entries.map_err(NoEntry::Undecodable),
         Err(_) => {
             let decode = || index.decode(&key[row_key(table, &()).len()..], value).is_ok();
             Err(match catch_unwind(AssertUnwindSafe(decode)) {
@@ -53,32 +63,51 @@ pub(super) fn guarded_entry(
     }
 }
 
-/// Returns the entry of a row in each of these indexes, which have the same table. `key` includes its name.
+/// Returns the distinct entries of a row in these indexes, sorted. The indexes have the same table, and `key`
+/// includes its name.
 pub(super) fn entries_of(
     indexes: &[&dyn AnyIndex],
     key: &[u8],
     value: Option<&[u8]>,
-) -> Result<Vec<Option<Entry>>, StoreError> {
-    let (Some(first), Some(value)) = (indexes.first(), value) else {
-        return Ok(indexes.iter().map(|_| None).collect());
-    };
-    let table: &str = first.info().table;
+) -> Result<Vec<Entry>, StoreError> {
+    let (Some(first), Some(value)) = (indexes.first(), value) else { return Ok(Vec::new()) };
+    let (table, mut entries): (&str, Vec<Entry>) = (first.info().table, Vec::with_capacity(indexes.len()));
     let own_key: &[u8] = &key[row_key(table, &()).len()..];
-    let entries = first.decode(own_key, value).and_then(|row| {
-        let entry = |index: &&dyn AnyIndex| {
-            let mut bytes: Vec<u8> = row_key(index.info().name, &());
-            let (has_entry, own_key_at): (bool, usize) = (index.append_key(&*row, &mut bytes)?, bytes.len());
-            bytes.extend_from_slice(own_key);
-            Ok(has_entry.then_some(Entry { bytes, own_key_at }))
-        };
-        indexes.iter().map(entry).collect()
+    let added = first.decode(own_key, value).and_then(|row| {
+        indexes.iter().enumerate().try_for_each(|(index, declared)| {
+            declared.keys_of(&*row, &mut |mut bytes| {
+                let own_key_at: usize = bytes.len();
+                bytes.extend_from_slice(own_key);
+                entries.push(Entry { index, bytes, own_key_at });
+            })
+        })
     });
-    entries.map_err(|cause| StoreError::undecodable(table, cause))
+    added.map_err(|cause| StoreError::undecodable(table, cause))?;
+    entries.sort_unstable();
+    entries.dedup();
+    Ok(entries)
+}
+
+/// Collects the sorted entries that `entries_in` returns for each index.
+fn entries_by_index(
+    indexes: &[&dyn AnyIndex],
+    mut entries_in: impl FnMut(&dyn AnyIndex) -> Result<Vec<Entry>, StoreError>,
+) -> Result<Vec<Entry>, StoreError> {
+    let mut entries: Vec<Entry> = Vec::new();
+    for (index, declared) in indexes.iter().enumerate() {
+        entries.extend(entries_in(*declared)?.into_iter().map(|entry| Entry { index, ..entry }));
+    }
+    Ok(entries)
+}
+
+/// Returns the entries that the sorted `others` lack.
+fn missing_in<'a>(others: &'a [Entry], entries: &'a [Entry]) -> impl Iterator<Item = &'a Entry> {
+    entries.iter().filter(|entry| others.binary_search(entry).is_err())
 }
 
 impl View<'_> {
     /// Returns whether another row has an entry with the same key in the index.
-    fn has_duplicate(&self, Entry { bytes, own_key_at }: &Entry) -> Result<bool, StoreError> {
+    fn has_duplicate(&self, Entry { bytes, own_key_at, .. }: &Entry) -> Result<bool, StoreError> {
         let start: &[u8] = &bytes[..*own_key_at];
         for other in self.raw_scan(start, Some(&after(start.to_vec())))? {
             if other?.0 != *bytes {
@@ -90,25 +119,20 @@ impl View<'_> {
 
     /// Returns the entries that a stored row may have. A fill stops at a row on which its function panics, so
     /// that row has none, and a command or a correction can mend it.
-    fn stored_entries(
-        &self,
-        indexes: &[&dyn AnyIndex],
-        key: &[u8],
-    ) -> Result<Vec<Option<Entry>>, StoreError> {
+    fn stored_entries(&self, indexes: &[&dyn AnyIndex], key: &[u8]) -> Result<Vec<Entry>, StoreError> {
         let (value, heads) = (self.get_raw(key)?, &self.catalog()?.indexes);
         let is_filling =
             |index: &dyn AnyIndex| heads.get(index.info().name).is_some_and(|it| it.below.is_some());
         if self.is_plain() || value.is_none() || !indexes.iter().any(|index| is_filling(*index)) {
             return entries_of(indexes, key, value.as_deref());
         }
-        let entry = |&index: &&dyn AnyIndex| match catch_unwind(AssertUnwindSafe(|| {
-            entries_of(&[index], key, value.as_deref())
-        })) {
-            Ok(entries) => entries.map(|mut it| it.pop().flatten()),
-            Err(_) if is_filling(index) => Ok(None),
-            Err(panic) => resume_unwind(panic),
-        };
-        indexes.iter().map(entry).collect()
+        entries_by_index(indexes, |index| {
+            match catch_unwind(AssertUnwindSafe(|| entries_of(&[index], key, value.as_deref()))) {
+                Ok(entries) => entries,
+                Err(_) if is_filling(index) => Ok(Vec::new()),
+                Err(panic) => resume_unwind(panic),
+            }
+        })
     }
 
     /// Returns whether an operator has emptied an index that requests rely on, and it is not complete again.
@@ -130,18 +154,19 @@ impl View<'_> {
 }
 
 impl Transaction<'_> {
-    /// Reads a whole index to find the entry of a row that this build can't decode.
-    fn search_entry(&mut self, index: &dyn AnyIndex, key: &[u8]) -> Result<Option<Entry>, StoreError> {
+    /// Reads a whole index to find the entries of a row that this build can't decode.
+    fn search_entries(&mut self, index: &dyn AnyIndex, key: &[u8]) -> Result<Vec<Entry>, StoreError> {
+        let mut found: Vec<Entry> = Vec::new();
         let (progress, start) = (self.overlay().progress.clone(), row_key(index.info().name, &()));
         let own_key: &[u8] = &key[row_key(index.info().table, &()).len()..];
         for entry in self.raw_scan(&start, Some(&after(start.clone())))? {
             let (bytes, _) = entry?;
             progress.store(true, Ordering::Relaxed);
             if bytes.ends_with(own_key) && index.key_of_row(&bytes[start.len()..]) == Some(own_key) {
-                return Ok(Some(Entry { own_key_at: bytes.len() - own_key.len(), bytes }));
+                found.push(Entry { index: 0, own_key_at: bytes.len() - own_key.len(), bytes });
             }
         }
-        Ok(None)
+        Ok(found)
     }
 
     /// Writes or removes a row together with its entries, and returns whether a removed one was there. A
@@ -167,32 +192,27 @@ impl Transaction<'_> {
         let heads = &self.catalog()?.indexes;
         indexes.retain(|index| heads.get(index.info().name).is_some_and(|it| !it.is_emptying()));
         let is_undecodable = |value: Vec<u8>| self.schema.check_row(key, &value).is_err();
-        let old: Vec<Option<Entry>> = if author == Author::Operator
+        let old: Vec<Entry> = if author == Author::Operator
             && !self.is_plain()
             && self.get_raw(key)?.is_some_and(is_undecodable)
         {
-            indexes.iter().map(|index| self.search_entry(*index, key)).collect::<Result<_, _>>()?
+            entries_by_index(&indexes, |index| self.search_entries(index, key))?
         } else {
             self.noted(self.stored_entries(&indexes, key))?
         };
-        let new: Vec<Option<Entry>> = self.noted(entries_of(&indexes, key, value.as_deref()))?;
-        let changes = || indexes.iter().zip(old.iter().zip(&new)).filter(|(_, (old, new))| old != new);
-        for (index, (_, new)) in changes().filter(|(index, _)| index.info().is_unique) {
-            if let Some(new) = new
-                && self.has_duplicate(new)?
-            {
-                let name: &'static str = index.info().name;
+        let new: Vec<Entry> = self.noted(entries_of(&indexes, key, value.as_deref()))?;
+        for entry in missing_in(&old, &new) {
+            let IndexInfo { name, is_unique, .. } = *indexes[entry.index].info();
+            if is_unique && self.has_duplicate(entry)? {
                 let message = format!("another row has the same key in the unique index `{name}`");
                 return Err(StoreError::of(Cause::Duplicate { index: Some(name) }, message));
             }
         }
-        for (index, (old, new)) in changes() {
-            if let Some(old) = old {
-                self.remove_entry(*index, old, key)?;
-            }
-            if let Some(new) = new {
-                self.set_derived(&new.bytes, Some(Vec::new()))?;
-            }
+        for entry in missing_in(&new, &old) {
+            self.remove_entry(indexes[entry.index], entry, key)?;
+        }
+        for entry in missing_in(&old, &new) {
+            self.set_derived(&entry.bytes, Some(Vec::new()))?;
         }
         self.set(key, value)
     }

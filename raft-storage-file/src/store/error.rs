@@ -27,10 +27,14 @@ pub struct StoreError {
 /// What decides the response to a command.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Cause {
-    Duplicate { index: Option<&'static str> },
+    Duplicate {
+        index: Option<&'static str>,
+    },
     Later,
     MalformedCursor,
     TooLarge,
+    /// Code that every node runs has asked for the date.
+    NoDate,
     Undecodable,
     Other,
 }

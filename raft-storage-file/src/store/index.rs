@@ -9,7 +9,7 @@ use raft_actor::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    key::{Key, Shape},
+    key::{Key, Shape, row_key},
     table::{AnyIndex, Declared, IndexInfo, Kind, Table, decode_row},
 };
 
@@ -53,6 +53,7 @@ pub struct Index<K, V, I> {
 enum KeyOf<K, V, I> {
     Each(fn(&K, &V) -> I),
     Some(fn(&K, &V) -> Option<I>),
+    Several(fn(&K, &V) -> Vec<I>),
 }
 
 impl<K, V, I> Copy for Index<K, V, I> {}
@@ -80,6 +81,23 @@ impl<K, V> Table<K, V> {
     /// Declares an [`Index`] of the rows for which `key` returns `Some`.
     pub const fn partial_index<I>(self, name: &'static str, key: fn(&K, &V) -> Option<I>) -> Index<K, V, I> {
         self.index_with(name, KeyOf::Some(key))
+    }
+
+    /// Declares an [`Index`] in which a row has any number of keys, such as its words or tags. A scan returns
+    /// the row once for each distinct key.
+    ///
+    /// ```
+    /// # use raft_storage_file as raft_service;
+    /// use raft_service::store::{self, Index, Table};
+    ///
+    /// store::tables! {
+    ///     const NOTES: Table<u64, String> = Table::new("notes");
+    ///     const BY_WORD: Index<u64, String, String> =
+    ///         NOTES.multi_index("by_word", |_, text| text.split_whitespace().map(str::to_lowercase).collect());
+    /// }
+    /// ```
+    pub const fn multi_index<I>(self, name: &'static str, keys: fn(&K, &V) -> Vec<I>) -> Index<K, V, I> {
+        self.index_with(name, KeyOf::Several(keys))
     }
 
     const fn index_with<I>(self, name: &'static str, key: KeyOf<K, V, I>) -> Index<K, V, I> {
@@ -124,13 +142,15 @@ where
         Ok(Box::new(decode_row::<K, V>(key, value)?))
     }
 
-    fn append_key(&self, row: &dyn Any, bytes: &mut Vec<u8>) -> Result<bool, StateMachineError> {
+    fn keys_of(&self, row: &dyn Any, add: &mut dyn FnMut(Vec<u8>)) -> Result<(), StateMachineError> {
         let (key, value): &(K, V) = row.downcast_ref().ok_or("its indexes declare different types")?;
-        let key: Option<I> = match self.key {
-            KeyOf::Each(key_of) => Some(key_of(key, value)),
-            KeyOf::Some(key_of) => key_of(key, value),
-        };
-        Ok(key.map(|key| key.append_to(bytes)).is_some())
+        let mut add = |key: I| add(row_key(self.info.name, &key));
+        match self.key {
+            KeyOf::Each(key_of) => add(key_of(key, value)),
+            KeyOf::Some(key_of) => key_of(key, value).into_iter().for_each(add),
+            KeyOf::Several(keys_of) => keys_of(key, value).into_iter().for_each(add),
+        }
+        Ok(())
     }
 
     fn key_of_row<'a>(&self, entry: &'a [u8]) -> Option<&'a [u8]> {

@@ -1,6 +1,7 @@
 //! Indexes, drops, sequences and scans, compared with plain models.
 
 mod runs;
+mod several_keys;
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
@@ -89,7 +90,7 @@ impl<const NUMBER: usize> Store for Build<NUMBER> {
 
 type Model = BTreeMap<u16, Person>;
 
-fn at(version: u32, millis: u64) -> Position {
+pub(super) fn at(version: u32, millis: u64) -> Position {
     Position::new(LogId::new(Term(1), LogIndex(1))).with_version(version).with_time(ClusterTime(millis))
 }
 
@@ -126,14 +127,14 @@ impl<S: Store> BatchSource<StoreMachine<S>> for PlainEntry<S> {
 
 /// How commands reach the store.
 #[derive(Clone, Copy, PartialEq)]
-enum Path {
+pub(super) enum Path {
     /// As entries from before the switch.
     Plain,
     Rows,
 }
 
 impl Path {
-    fn enter<S: Store>(
+    pub(super) fn enter<S: Store>(
         self,
         store: &mut Standalone<S>,
         at: Position,
@@ -179,7 +180,7 @@ fn filled<const N: usize>() -> (Standalone<Build<N>>, Model) {
     (store, model)
 }
 
-fn snapshot<const N: usize>(store: &Standalone<Build<N>>) -> Vec<u8> {
+pub(super) fn snapshot<S: Store>(store: &Standalone<S>) -> Vec<u8> {
     let mut bytes = Vec::new();
     StateMachine::snapshot(store).unwrap()(&mut bytes).unwrap();
     bytes
@@ -191,8 +192,8 @@ fn restored(mut bytes: &[u8]) -> Standalone<Build<0>> {
     store
 }
 
-fn exported_and_imported(mut bytes: &[u8], version: u32) -> Vec<u8> {
-    let (dump, folder) = (Dump::of::<Build<0>>(), tempfile::tempdir().unwrap());
+pub(super) fn exported_and_imported<S: Store>(mut bytes: &[u8], version: u32) -> Vec<u8> {
+    let (dump, folder) = (Dump::of::<S>(), tempfile::tempdir().unwrap());
     let mut importer = Importer::new(dump, folder.path()).unwrap();
     let mut visit = |item: Item| match item {
         Item::Row(table, key, value) => importer.add_row(0, table.stored_key(key)?, value.to_vec()),
@@ -272,7 +273,7 @@ fn follow_model(path: Path) {
             }
             match random.u8(..120) {
                 0..3 => store = restored(&snapshot(&store)),
-                3 => store = restored(&exported_and_imported(&snapshot(&store), version)),
+                3 => store = restored(&exported_and_imported::<Build<0>>(&snapshot(&store), version)),
                 4..20 => _ = compare_all(&store.view(), &model),
                 _ => {}
             }

@@ -3,11 +3,13 @@
 use std::borrow::Cow;
 
 use raft_actor::ClusterTime;
+use uuid::Uuid;
 
 pub(super) use self::sealed::{Encode, Shape};
 
-/// The key of a [`Table`](super::Table): an integer of a fixed size, `String`, `Vec<u8>`, `[u8; N]`,
-/// [`ClusterTime`], `()`, a tuple of two to six keys, or a [`CustomKey`]. Rows have the order of [`Ord`].
+/// The key of a [`Table`](super::Table): an integer of a fixed size, `bool`, `String`, `Vec<u8>`, `[u8; N]`,
+/// [`Uuid`], [`ClusterTime`], `()`, an `Option` of a key, a tuple of two to six keys, or a [`CustomKey`]. Rows
+/// have the order of [`Ord`].
 pub trait Key: Encode {}
 
 impl<K: Encode + ?Sized> Key for K {}
@@ -75,9 +77,19 @@ mod sealed {
     /// The structure of a stored key.
     #[derive(PartialEq)]
     pub enum Shape {
-        Integer { bytes: usize, is_signed: bool },
+        Integer {
+            bytes: usize,
+            is_signed: bool,
+        },
+        Bool,
         Text,
-        Bytes,
+        /// `length` is that of an array.
+        Bytes {
+            length: Option<usize>,
+        },
+        /// It is stored like `[u8; 16]`, but exported as text.
+        Uuid,
+        Option(Box<Shape>),
         Tuple(Vec<Shape>),
     }
 
@@ -188,7 +200,7 @@ impl Encode for Vec<u8> {
     }
 
     fn shape() -> Shape {
-        Shape::Bytes
+        Shape::Bytes { length: None }
     }
 }
 
@@ -205,7 +217,59 @@ impl<const N: usize> Encode for [u8; N] {
     }
 
     fn shape() -> Shape {
-        Shape::Bytes
+        Shape::Bytes { length: Some(N) }
+    }
+}
+
+impl Encode for Uuid {
+    type First = Self;
+    type Rest = ();
+
+    fn append_to(&self, bytes: &mut Vec<u8>) {
+        self.as_bytes().append_to(bytes);
+    }
+
+    fn take_from(bytes: &mut &[u8]) -> Option<Self> {
+        Encode::take_from(bytes).map(Uuid::from_bytes)
+    }
+
+    fn shape() -> Shape {
+        Shape::Uuid
+    }
+}
+
+impl Encode for bool {
+    type First = Self;
+    type Rest = ();
+
+    fn append_to(&self, bytes: &mut Vec<u8>) {
+        bytes.push((*self).into());
+    }
+
+    fn take_from(bytes: &mut &[u8]) -> Option<Self> {
+        bytes.split_off_first().filter(|byte| **byte <= 1).map(|byte| *byte == 1)
+    }
+
+    fn shape() -> Shape {
+        Shape::Bool
+    }
+}
+
+impl<K: Key> Encode for Option<K> {
+    type First = Self;
+    type Rest = ();
+
+    fn append_to(&self, bytes: &mut Vec<u8>) {
+        self.is_some().append_to(bytes);
+        self.iter().for_each(|key| key.append_to(bytes));
+    }
+
+    fn take_from(bytes: &mut &[u8]) -> Option<Self> {
+        if bool::take_from(bytes)? { K::take_from(bytes).map(Some) } else { Some(None) }
+    }
+
+    fn shape() -> Shape {
+        Shape::Option(Box::new(K::shape()))
     }
 }
 

@@ -19,7 +19,9 @@ fn flattened(shape: &Shape) -> String {
             Shape::Integer { bytes, is_signed: true } => vec![format!("i{}", bytes * 8)],
             Shape::Integer { bytes, is_signed: false } => vec![format!("u{}", bytes * 8)],
             Shape::Text => vec!["String".to_owned()],
-            Shape::Bytes => vec!["Vec<u8>".to_owned()],
+            Shape::Bytes { .. } | Shape::Uuid => vec!["Vec<u8>".to_owned()],
+            Shape::Bool => vec!["bool".to_owned()],
+            Shape::Option(inner) => vec![format!("Option{}", flattened(inner))],
             Shape::Tuple(shapes) => shapes.iter().flat_map(parts).collect(),
         }
     }

@@ -412,7 +412,7 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
                 }
                 if deadline.is_some_and(|deadline| deadline <= at.time) {
                     deadline = outside_command(|| {
-                        S::fire(tables, at)?;
+                        tables.fire_plain(|tables| S::fire(tables, at))?;
                         next_deadline::<S>(tables)
                     })?;
                 }
@@ -422,7 +422,7 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
                     deadline = next_deadline::<S>(tables)?;
                     batch.reply(output);
                 } else if let Some((outbox, number)) = batch.acknowledgement() {
-                    tables.acknowledge_named(&outbox, number)?;
+                    tables.acknowledge_named(&outbox, number, &[])?;
                     deadline = next_deadline::<S>(tables)?;
                 } else {
                     batch.correct(&mut |correction| {
@@ -534,7 +534,8 @@ impl<S: Store> BatchStateMachine for StoreMachine<S> {
             // Another node may have raised them already.
             tables.compares_rows = false;
             tables.change_catalog(|catalog| catalog.floor = catalog.floor.max(floor))?;
-            Ok(S::raise_counters(tables, floor).map(|()| Vec::new())?)
+            let raised = S::raise_counters(tables, floor);
+            Ok(tables.confirm(raised).map(|()| Vec::new())?)
         })
     }
 }

@@ -197,15 +197,22 @@ impl Transaction<'_> {
         outbox: OutboxTable<E>,
         number: u64,
     ) -> Result<(), StoreError> {
-        self.acknowledge_in(outbox.0.name, number)
+        self.acknowledge_in(outbox.0.name, number, &[])
     }
 
-    pub(super) fn acknowledge_named(&mut self, name: &str, number: u64) -> Result<(), StoreError> {
+    pub(super) fn acknowledge_named(
+        &mut self,
+        name: &str,
+        number: u64,
+        singles: &[u64],
+    ) -> Result<(), StoreError> {
         let outbox = self.schema.outboxes().map(|it| it.identity().0).find(|it| *it == name);
-        outbox.map_or(Ok(()), |name| self.acknowledge_in(name, number))
+        outbox.map_or(Ok(()), |name| self.acknowledge_in(name, number, singles))
     }
 
-    fn acknowledge_in(&mut self, name: &'static str, number: u64) -> Result<(), StoreError> {
+    /// The `singles` have passed an undelivered event, and lose their rows. So each row after `delivered`
+    /// still waits, and the oldest row of an outbox with room is a delivered one.
+    fn acknowledge_in(&mut self, name: &'static str, number: u64, singles: &[u64]) -> Result<(), StoreError> {
         let mut head = self.head(name)?;
         let delivered = head.delivered;
         for event in self.numbers(name, delivered)? {
@@ -216,6 +223,10 @@ impl Transaction<'_> {
                 }
                 _ => {}
             }
+        }
+        for single in singles.iter().filter(|it| **it > head.delivered) {
+            let count: u64 = self.set(&row_key(name, single), None)?.into();
+            (head.length, head.pending) = (head.length - count, head.pending - count);
         }
         self.insert(head_of(name), &(), &head)
     }

@@ -22,6 +22,7 @@ struct QueueReader {
     queue: &'static dyn AnyTable,
     head: Head,
     capacity: u64,
+    takes_singles: bool,
     read: ReadEvents,
 }
 
@@ -69,7 +70,10 @@ impl QueueReader {
             Ok(())
         });
         let capacity = view.capacities.of(name, queue.capacity().unwrap_or(1), schema);
-        Ok(QueueReader { queue, head: view.head(name)?, capacity, read })
+        // A single acknowledgement removes its event, which the readers of a followed outbox would miss.
+        let is_followed: bool = !queue.is_named_outbox() && schema.of_kind(Kind::Feed).is_none();
+        let takes_singles: bool = view.catalog()?.version > 0 && !is_followed;
+        Ok(QueueReader { queue, head: view.head(name)?, capacity, takes_singles, read })
     }
 
     fn view(&self) -> FeedView<'_> {
@@ -81,7 +85,8 @@ impl QueueReader {
             *dropped,
             (kind == Kind::Outbox).then_some(*delivered),
         )
-        .with_backlog(*pending, self.capacity);
+        .with_backlog(*pending, self.capacity)
+        .with_single_acknowledgements(self.takes_singles);
         if self.queue.is_named_outbox() { view.with_key_prefix(name) } else { view }
     }
 }

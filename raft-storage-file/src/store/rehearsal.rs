@@ -3,7 +3,7 @@
 //! A rehearsal writes the logged rows, so one difference causes no others. But it has the catalog of this
 //! build, and computes all index entries itself, so that new indexes work.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::SystemTime};
 
 use raft_actor::{
     StateMachineError,
@@ -14,9 +14,10 @@ use super::{
     capacities::{CAPACITIES_KEY, Capacities},
     catalog::CATALOG,
     database::Database,
-    entries::{Entry, guarded_entry},
+    entries::{Entry, guarded_entries},
     error::StoreError,
     key::{after, row_key, take_table_name},
+    schedule::millis_of,
     table::{AnyIndex, AnyTable, IndexInfo, Schema},
     transaction::{Transaction, View},
 };
@@ -40,6 +41,7 @@ impl Offline<'_> {
     pub(super) fn write(&self, change: &mut dyn FnMut(&mut Transaction<'_>) -> Result<()>) -> Result<()> {
         self.database.write(&mut |write| {
             let mut tables = Transaction::new(write, self.database, self.schema)?;
+            tables.date = Some(millis_of(SystemTime::now()));
             change(&mut tables)?;
             tables.confirm(Ok(()))?;
             self.database.end_batch(write, tables.change, &tables.capacities)?;
@@ -97,7 +99,8 @@ impl Offline<'_> {
         let mut has_more: bool = true;
         while has_more {
             self.write(&mut |tables| {
-                (_, has_more) = tables.remove_rows(index.info().name, BATCH_ROWS, usize::MAX)?;
+                (_, has_more) =
+                    tables.remove_rows(row_key(index.info().name, &()), BATCH_ROWS, usize::MAX)?;
                 Ok(())
             })?;
         }
@@ -109,7 +112,7 @@ impl Offline<'_> {
                 let mut entries: Vec<Entry> = Vec::new();
                 for row in tables.raw_scan(&start, Some(&end))?.take(BATCH_ROWS) {
                     let (key, value) = row?;
-                    entries.extend(guarded_entry(index, &key, &value).ok().flatten());
+                    entries.extend(guarded_entries(index, &key, &value).unwrap_or_default());
                     next = Some([&key[..], &[0]].concat());
                 }
                 duplicates += tables.fill_entries(index, entries)?;
@@ -156,8 +159,10 @@ impl Offline<'_> {
                 let stored: Option<Vec<u8>> = tables.get_raw(key)?;
                 for index in indexes.iter().filter(|it| it.info().table == table.identity().0) {
                     for (value, change) in [(stored.as_deref(), None), (value, Some(Vec::new()))] {
-                        if let Some(entry) = value.and_then(|it| guarded_entry(*index, key, it).ok()?) {
-                            tables.set_derived(entry.key(), change)?;
+                        for entry in
+                            value.and_then(|it| guarded_entries(*index, key, it).ok()).unwrap_or_default()
+                        {
+                            tables.set_derived(entry.key(), change.clone())?;
                         }
                     }
                 }

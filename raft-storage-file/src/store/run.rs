@@ -1,5 +1,6 @@
 //! One run of the leader: each request is a transaction on the [overlay](super::overlay).
 
+mod due_keys;
 mod own_work;
 
 use std::{
@@ -7,13 +8,14 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
     thread,
+    time::Duration,
 };
 
 use bytes::Bytes;
 use raft_actor::{
     ClusterTime, Encoding, LogIndex, Position, StateMachineError,
     internal::{
-        execution::{Done, Rerun, Runner, Task, Undone, Work},
+        execution::{Done, DueKey, Rerun, Runner, Task, Undone, Work},
         reason_of,
     },
 };
@@ -23,6 +25,7 @@ use super::{
     Store, StoreResult,
     capacities::{CAPACITIES_KEY, Capacities},
     error::{Cause, StoreError},
+    key::take_table_name,
     overlay::Overlay,
     transaction::{Transaction, View},
 };
@@ -113,9 +116,14 @@ impl Running<'_, '_> {
             }
             Rerun::Fire => {
                 let rows: Vec<u8> = self.own(Work::Fire, at)?.unwrap_or_default();
-                let (output, encoded) = (Box::new(()), Bytes::new());
-                let done = Done { output, encoded, erases: false, erases_own: false, rows };
-                Ok(self.own_work.problem().map_or(Ok(done), |it| Err(Undone::Failed(it))))
+                Ok(self.own_work.problem().map_or(Ok(without_output(rows)), |it| Err(Undone::Failed(it))))
+            }
+            Rerun::DueKey(mut key) => {
+                let name = take_table_name(&mut key).unwrap_or_default();
+                Ok(self
+                    .call_key(at, &name, key)?
+                    .map(without_output)
+                    .map_err(|it| Undone::Failed(describe(it))))
             }
         }
     }
@@ -132,9 +140,12 @@ impl Running<'_, '_> {
             output = Box::new(body(tables)?);
             Ok(true)
         })?;
-        let done = |rows| Done { output, encoded: Bytes::new(), erases: false, erases_own: false, rows };
-        Ok(rows.map(done).map_err(undone))
+        Ok(rows.map(|rows| Done { output, ..without_output(rows) }).map_err(undone))
     }
+}
+
+fn without_output(rows: Vec<u8>) -> Done {
+    Done { output: Box::new(()), encoded: Bytes::new(), erases: false, erases_own: false, rows }
 }
 
 /// An index that is not ready has no deadline yet. Each step of its fill asks again.
@@ -220,8 +231,8 @@ impl Runner for Running<'_, '_> {
     ) -> Result<Result<Done, Undone>, StateMachineError> {
         Ok(match task {
             Task::Command(command) => (self.rules.command)(self, at, command, room)?,
-            Task::Acknowledge(outbox, number) => {
-                self.built_in(at.id.index, room, |tables| tables.acknowledge_named(outbox, number))?
+            Task::Acknowledge(outbox, number, singles) => {
+                self.built_in(at.id.index, room, |tables| tables.acknowledge_named(outbox, number, singles))?
             }
             Task::Correct(correction) => {
                 self.built_in(at.id.index, room, |tables| tables.correct(correction))?
@@ -233,7 +244,16 @@ impl Runner for Running<'_, '_> {
         Ok(self.next_work(now)?)
     }
 
+    fn time_until_due_key(&mut self) -> Result<Option<Duration>, StateMachineError> {
+        Ok(self.next_key()?.map(|(wait, _)| wait))
+    }
+
+    fn run_due_key(&mut self, at: Position) -> Result<Option<DueKey>, StateMachineError> {
+        let due = self.next_key()?.filter(|(wait, _)| wait.is_zero());
+        Ok(due.map(|(_, name)| self.run_key(at, name)).transpose()?)
+    }
+
     fn problem(&self) -> Option<String> {
-        self.own_work.problem()
+        self.own_work.problem().or_else(|| self.failing_keys())
     }
 }

@@ -146,6 +146,11 @@ impl<'a, K, V, O, R> Scan<'a, K, V, O, R> {
         Ok(std::iter::from_fn(move || if is_forward { rows.next() } else { rows.next_back() }))
     }
 
+    fn decoder(&self) -> Decoder<'a, K, V, O> {
+        let (&Scan { view, table, index, .. }, row) = (self, row_key(self.table.name, &()));
+        Decoder { view, table, index, name_bytes: (self.name_bytes(), row.len()), row, order: PhantomData }
+    }
+
     fn name_bytes(&self) -> usize {
         row_key(self.index.unwrap_or(self.table.name), &()).len()
     }
@@ -166,8 +171,8 @@ impl<'a, K, V, O, R> Scan<'a, K, V, O, R> {
 impl<K: Key, V: Serialize + DeserializeOwned, O: Key, R> Scan<'_, K, V, O, R> {
     /// Returns the key and the value of each row, on demand.
     pub fn rows(self) -> Result<impl Iterator<Item = Result<(K, V), StoreError>>, StoreError> {
-        let name_bytes: usize = self.name_bytes();
-        Ok(self.raw(None)?.map(move |row| self.decode(&row?, name_bytes)))
+        let mut decoder: Decoder<'_, K, V, O> = self.decoder();
+        Ok(self.raw(None)?.map(move |row| decoder.decode(&row?)))
     }
 
     /// Returns the first row.
@@ -189,11 +194,11 @@ impl<K: Key, V: Serialize + DeserializeOwned, O: Key, R> Scan<'_, K, V, O, R> {
             Some(cursor) => Some(cursor.position_in(&self.prefix, self.is_forward)?),
             None => None,
         };
-        let (mut raw, name_bytes) = (self.raw(position)?, self.name_bytes());
+        let (mut raw, mut decoder) = (self.raw(position)?, self.decoder());
         let (mut rows, mut last): (Vec<(K, V)>, Vec<u8>) = Default::default();
         for row in raw.by_ref().take(limit.max(1)) {
             let row: Row = row?;
-            rows.push(self.decode(&row, name_bytes)?);
+            rows.push(decoder.decode(&row)?);
             last = row.0;
         }
         let has_more: bool = rows.len() >= limit.max(1) && raw.next().transpose()?.is_some();
@@ -203,13 +208,29 @@ impl<K: Key, V: Serialize + DeserializeOwned, O: Key, R> Scan<'_, K, V, O, R> {
         });
         Ok(Page { rows, next })
     }
+}
 
-    fn decode(&self, (key, value): &Row, name_bytes: usize) -> Result<(K, V), StoreError> {
-        let decoded = match (self.index, &key[name_bytes..]) {
+/// Turns the rows or the entries of a scan into keys and values.
+struct Decoder<'a, K, V, O> {
+    view: &'a View<'a>,
+    table: Table<K, V>,
+    index: Option<&'static str>,
+    /// The lengths of the name in the keys of the scan, and in those of the table.
+    name_bytes: (usize, usize),
+    /// The key of the last row that an entry has led to.
+    row: Vec<u8>,
+    order: PhantomData<fn() -> O>,
+}
+
+impl<K: Key, V: Serialize + DeserializeOwned, O: Key> Decoder<'_, K, V, O> {
+    fn decode(&mut self, (key, value): &Row) -> Result<(K, V), StoreError> {
+        let decoded = match (self.index, &key[self.name_bytes.0..]) {
             (None, key) => decode_row(key, value),
             (Some(index), entry) => {
                 let key: &[u8] = after_key::<O>(entry).unwrap_or_default();
-                match self.view.get_raw(&[&row_key(self.table.name, &()), key].concat())? {
+                self.row.truncate(self.name_bytes.1);
+                self.row.extend_from_slice(key);
+                match self.view.get_raw(&self.row)? {
                     Some(value) => decode_row(key, &value),
                     None => Err(format!("the function of the index `{index}` has changed").into()),
                 }

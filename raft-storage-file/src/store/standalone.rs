@@ -1,6 +1,6 @@
 //! A store without a node.
 
-use std::{fmt, io, panic::resume_unwind, sync::Arc, vec};
+use std::{fmt, io, panic::resume_unwind, sync::Arc, time::SystemTime, vec};
 
 use bytes::Bytes;
 use raft_actor::{
@@ -18,14 +18,18 @@ use super::{
     Store, StoreError, StoreMachine, StoreResult, Transaction, View,
     opening::Place,
     run::{Fault, Running, keeps_changes, next_deadline},
+    schedule::millis_of,
 };
 use crate::testing::simulated_disk::SimulatedDisk;
+
+/// The start of 2026, where each simulation begins, too.
+const DEFAULT_START: u64 = 1_767_225_600_000;
 
 /// The store `S` on a disk in memory, for unit tests and for the [`simulation`](super::simulation). Needs the
 /// feature `simulator` of `raft-service`.
 ///
-/// As in a cluster with the default settings, each command and each `fire` is a transaction of limited size.
-/// It is also a [`StateMachine`], whose `apply` and `fire` take any [`Position`], and panic after an error.
+/// As in a cluster with the default settings, each command, due key and `fire` is a transaction of limited
+/// size. It is also a [`StateMachine`], whose `apply` and `fire` take any [`Position`], and panic after an error.
 ///
 /// ```
 /// # use {raft_actor::*, raft_storage_file::store::{self, *}};
@@ -49,6 +53,8 @@ pub struct Standalone<S> {
     pub(super) records: Records,
     /// The entry of the last call of `apply_at` or `advance_to`.
     last: Position,
+    /// The date at the cluster time 0.
+    start: u64,
 }
 
 impl<S: Store> Standalone<S> {
@@ -61,15 +67,27 @@ impl<S: Store> Standalone<S> {
     pub fn new() -> Standalone<S> {
         let place = Place::standalone(Arc::new(SimulatedDisk::new()), NodeId(1));
         let machine = StoreMachine::open(&place, None).unwrap_or_else(|error| panic!("{error}"));
-        Standalone { machine, records: Records::new(), last: Position::default() }
+        Standalone { machine, records: Records::new(), last: Position::default(), start: DEFAULT_START }
+    }
+
+    /// Creates an empty store whose [date](Transaction::now) is this one, plus the time of each entry.
+    /// [`Standalone::new`] starts at the beginning of 2026, in UTC.
+    ///
+    /// # Panics
+    ///
+    /// The same as [`Standalone::new`].
+    #[track_caller]
+    pub fn starting_at(date: SystemTime) -> Standalone<S> {
+        Standalone { start: millis_of(date), ..Standalone::new() }
     }
 
     /// Applies a command as the next entry, in the version [`Store::VERSION`]. Like a node, it first calls
-    /// [`Store::fire`] if a deadline has passed. A time before that of the last entry counts as the latter.
+    /// [`Store::fire`] if a deadline has passed, and runs all due keys. A time before that of the last entry
+    /// counts as the latter.
     ///
     /// # Errors
     ///
-    /// The error of `fire` or `apply`, whose changes are undone. So are those of a refusal.
+    /// The error of `fire`, a due key or `apply`, whose changes are undone. So are those of a refusal.
     pub fn apply_at(&mut self, time: ClusterTime, command: S::Command) -> StoreResult<S::Output> {
         if self.advance(time)? {
             self.last.id.index = self.last.id.index.next();
@@ -81,19 +99,19 @@ impl<S: Store> Standalone<S> {
     ///
     /// # Errors
     ///
-    /// The error of `fire`, whose changes are undone.
+    /// The error of `fire` or a due key, whose changes are undone.
     pub fn advance_to(&mut self, time: ClusterTime) -> StoreResult<()> {
         self.advance(time).map(drop)
     }
 
-    /// Returns whether `fire` has taken the new position.
+    /// Returns whether a tick has taken the new position.
     fn advance(&mut self, time: ClusterTime) -> StoreResult<bool> {
         let (id, time) = (LogId::new(Term(1), self.last.id.index.next()), time.max(self.last.time));
         self.last = Position::new(id).with_time(time).with_version(S::VERSION);
         self.own_work(self.last)
     }
 
-    /// Does what a leader does before a request. Returns whether `fire` has changed a row.
+    /// Does what a leader does before a request. Returns whether `fire` or a due key has changed a row.
     fn own_work(&mut self, at: Position) -> StoreResult<bool> {
         self.run(at, |running| Ok(Ok(running.own(Work::Step, at)?.unwrap_or_default())))?;
         let mut has_fired: bool = false;
@@ -103,7 +121,16 @@ impl<S: Store> Standalone<S> {
             }
             Ok(running.fire(at)?.inspect(|rows| has_fired = !rows.is_empty()))
         })?;
-        Ok(has_fired)
+        loop {
+            let due = self.view().first_due()?.filter(|it| it.0.0 <= self.date_at(at));
+            let Some((_, name, key)) = due else { return Ok(has_fired) };
+            self.run(at, |running| running.call_key(at, name, &key))?;
+            has_fired = true;
+        }
+    }
+
+    fn date_at(&self, at: Position) -> u64 {
+        self.start.saturating_add(at.time.0)
     }
 
     /// Returns the current tables.
@@ -130,13 +157,14 @@ impl<S: Store> Standalone<S> {
     }
 
     /// Follows the version of `at`, runs `work`, and applies the rows of both at once.
-    fn run(
+    pub(super) fn run(
         &mut self,
         at: Position,
         mut work: impl FnMut(&mut Running<'_, '_>) -> StoreResult<Result<Vec<u8>, Fault>>,
     ) -> StoreResult<()> {
         let entry_bytes_max = Config::default().entry_bytes_max() as usize;
-        let setup = RunSetup { is_fresh: true, entry_bytes_max, progress: Arc::default() };
+        let setup =
+            RunSetup { is_fresh: true, entry_bytes_max, date: self.date_at(at), progress: Arc::default() };
         let (mut entries, mut fault): (Vec<Bytes>, Option<Fault>) = Default::default();
         let catalog_at: Position = Position::new(LogId::new(at.id.term, CATALOG)).with_version(at.version);
         let ran = self.machine.in_run(&setup, &mut |running| {
@@ -192,7 +220,10 @@ impl<S: Store> StateMachine for Standalone<S> {
 
     fn next_deadline(&self) -> Option<ClusterTime> {
         let tables: View<'_> = self.view();
-        let deadlines = next_deadline::<S>(&tables).and_then(|own| Ok([own, tables.catalog()?.next_step()]));
+        let deadlines = next_deadline::<S>(&tables).and_then(|own| {
+            let key = tables.first_due()?.map(|(date, ..)| ClusterTime(date.0.saturating_sub(self.start)));
+            Ok([own, key, tables.catalog()?.next_step()])
+        });
         deadlines.unwrap_or_else(StoreError::raise).into_iter().flatten().min()
     }
 
@@ -259,7 +290,7 @@ impl<S: Store> StateMachine for Standalone<S> {
     }
 
     fn acknowledge_outbox(&mut self, name: &str, number: u64) {
-        self.transact(self.last, &mut |tables| tables.acknowledge_named(name, number).map(|()| true))
+        self.transact(self.last, &mut |tables| tables.acknowledge_named(name, number, &[]).map(|()| true))
             .unwrap_or_else(StoreError::raise);
     }
 }

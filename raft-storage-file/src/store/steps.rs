@@ -5,14 +5,16 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use raft_actor::{ClusterTime, Position, internal::execution::ROW_OVERHEAD};
 
 use super::{
     catalog::{Dropped, IndexHead, Rebuild, Start},
     check::function_has_panicked,
-    entries::{NoEntry, entries_of, guarded_entry},
-    error::StoreError,
+    entries::{Entry, NoEntry, entries_of, guarded_entries, is_oversized, size_of_entries},
+    error::{StoreError, advice_for_rows},
     key::{after, row_key},
+    table::catalog::due_prefix,
     transaction::{Transaction, View},
 };
 
@@ -72,6 +74,7 @@ impl Transaction<'_> {
                 let dropped = Dropped { version, has_rows: self.has_rows(name)?, rows: 0 };
                 self.change_catalog(|catalog| {
                     catalog.indexes.remove(name);
+                    catalog.failing.remove(name);
                     catalog.dropped.insert(name.to_owned(), dropped);
                 })
             }
@@ -118,8 +121,8 @@ impl Transaction<'_> {
         if is_ready { self.begin_version(version).map(|()| None) } else { Ok(delay) }
     }
 
-    /// Takes one step, and sets the time of the next. Indexes come first, because requests wait for them. The
-    /// step ends with the row that reaches `bytes_max`.
+    /// Takes one step, and sets the time of the next. Indexes come first, because requests wait for them.
+    /// `bytes_max` is half of an entry, and only a single row exceeds it.
     pub(super) fn step(&mut self, due: ClusterTime, rows: usize, bytes_max: usize) -> Result<(), StoreError> {
         let catalog = self.catalog()?;
         // A new index can be stuck, and nobody relies on it yet.
@@ -128,13 +131,17 @@ impl Transaction<'_> {
             let (name, mut head): (String, IndexHead) = (name.clone(), head.clone());
             if !head.is_emptying() {
                 self.fill(&name, &mut head, rows, bytes_max)?;
-            } else if let (_, false) = self.remove_rows(&name, rows, bytes_max)? {
+            } else if let (_, false) = self.remove_rows(row_key(&name, &()), rows, bytes_max)? {
                 head.rebuild = Some(Rebuild::Emptied);
             }
             self.change_catalog(|it| (it.due, _) = (due, it.indexes.insert(name, head)))
         } else if let Some((name, dropped)) = catalog.dropped.iter().find(|(_, it)| it.has_rows) {
             let (name, dropped): (String, Dropped) = (name.clone(), dropped.clone());
-            let (removed, has_rows) = self.remove_rows(&name, rows, bytes_max)?;
+            // A schedule loses its order first.
+            let (removed, has_rows) = match self.remove_rows(due_prefix(&name), rows, bytes_max)? {
+                (0, _) => self.remove_rows(row_key(&name, &()), rows, bytes_max)?,
+                _ => (0, true),
+            };
             let dropped = Dropped { rows: dropped.rows + removed, has_rows, ..dropped };
             self.change_catalog(|it| (it.due, _) = (due, it.dropped.insert(name, dropped)))
         } else {
@@ -153,26 +160,33 @@ impl Transaction<'_> {
         let index = self.schema.named(name).and_then(|it| it.as_index());
         let index =
             index.ok_or_else(|| StoreError::new(format!("`Store::TABLES` lacks the index `{name}`")))?;
-        let (mut entries, mut last) = (Vec::new(), None);
-        let mut bytes: usize = 0;
+        let (mut entries, mut last): (Vec<Entry>, Option<Bytes>) = Default::default();
+        let (mut count, mut bytes): (usize, usize) = (0, 0);
         for row in self.raw_scan(&row_key(&head.table, &()), head.below.as_deref())?.rev().take(rows) {
             let (key, value) = row?;
-            entries.push(match guarded_entry(index, &key, &value) {
-                Ok(entry) => entry,
+            let own: Vec<Entry> = match guarded_entries(index, &key, &value) {
+                Ok(entries) => entries,
                 // The report of a failed plain entry quotes the panic.
-                Err(_) if self.is_plain() => entries_of(&[index], &key, Some(&value))?.pop().flatten(),
+                Err(_) if self.is_plain() => entries_of(&[index], &key, Some(&value))?,
                 Err(NoEntry::Undecodable(error)) => return Err(error),
                 Err(NoEntry::Panicked) => return Err(StoreError::new(function_has_panicked(index.info()))),
-            });
-            last = Some(key.into());
-            bytes += entries.last().and_then(Option::as_ref).map_or(0, |it| it.key().len() + ROW_OVERHEAD);
-            if bytes >= bytes_max {
+            };
+            if is_oversized(&own, bytes_max.saturating_mul(2)) {
+                let advice: String = advice_for_rows(&head.table);
+                let cause =
+                    format!("the keys of a row in the index `{name}` exceed the size of an entry; {advice}");
+                return Err(StoreError::new(cause));
+            }
+            bytes += size_of_entries(&own);
+            if count > 0 && bytes > bytes_max {
                 break;
             }
+            entries.extend(own);
+            (count, last) = (count + 1, Some(key.into()));
         }
-        head.rows += entries.len() as u64;
-        head.below = last.filter(|_| entries.len() == rows || bytes >= bytes_max);
-        head.duplicates += self.fill_entries(index, entries.into_iter().flatten().collect())?;
+        head.rows += count as u64;
+        head.below = last.filter(|_| count == rows || bytes > bytes_max);
+        head.duplicates += self.fill_entries(index, entries)?;
         Ok(())
     }
 
@@ -184,15 +198,14 @@ impl Transaction<'_> {
         self.change_catalog(|it| drop(it.indexes.insert(name.to_owned(), head))).map(|()| true)
     }
 
-    /// Removes the first rows with this name. Returns their number, and whether more may follow.
+    /// Removes the first rows with this prefix. Returns their number, and whether more may follow.
     pub(super) fn remove_rows(
         &mut self,
-        name: &str,
+        start: Vec<u8>,
         count: usize,
         bytes_max: usize,
     ) -> Result<(u64, bool), StoreError> {
-        let (start, mut keys, mut bytes): (Vec<u8>, Vec<Vec<u8>>, usize) =
-            (row_key(name, &()), Vec::new(), 0);
+        let (mut keys, mut bytes): (Vec<Vec<u8>>, usize) = (Vec::new(), 0);
         for row in self.raw_scan(&start, Some(&after(start.clone())))?.take(count) {
             let (key, _) = row?;
             bytes += key.len() + ROW_OVERHEAD;

@@ -13,7 +13,7 @@ use raft_actor::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 
-use self::catalog::CATALOG;
+use self::catalog::{CATALOG, DUE_ORDER};
 pub(super) use self::sealed::{AnyIndex, Declared, IndexInfo, Kind, Queue};
 use super::{
     error::StoreError,
@@ -74,8 +74,8 @@ impl<K, V> Table<K, V> {
     }
 }
 
-/// Declares the tables, indexes, sequences and queues of a store, and lists them in the constant `TABLES`.
-/// [`Store`](crate::store::Store) has an example.
+/// Declares the tables, indexes, sequences, schedules and queues of a store, and lists them in the constant
+/// `TABLES`. [`Store`](crate::store::Store) has an example.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! __store_tables {
@@ -86,8 +86,8 @@ macro_rules! __store_tables {
     };
 }
 
-/// A [`Table`], [`Index`](super::Index), [`Sequence`](super::Sequence), [`FeedTable`](super::FeedTable) or
-/// [`OutboxTable`](super::OutboxTable) of any type.
+/// A [`Table`], [`Index`](super::Index), [`Sequence`](super::Sequence), [`Schedule`](super::Schedule),
+/// [`FeedTable`](super::FeedTable) or [`OutboxTable`](super::OutboxTable) of any type.
 pub trait AnyTable: Declared {}
 
 impl<T: Declared> AnyTable for T {}
@@ -107,6 +107,7 @@ mod sealed {
         Outbox,
         Index,
         Sequence,
+        Schedule,
     }
 
     impl Kind {
@@ -124,15 +125,15 @@ mod sealed {
         pub until: Option<u32>,
     }
 
-    /// An index without its types. No key here includes the name of a table or an index.
+    /// An index without its types. No other key here includes the name of a table or an index.
     pub trait AnyIndex {
         fn info(&self) -> &IndexInfo;
 
-        /// Decodes a row for [`AnyIndex::append_key`], also that of the table's other indexes.
+        /// Decodes a row for [`AnyIndex::keys_of`], also that of the table's other indexes.
         fn decode(&self, key: &[u8], value: &[u8]) -> Result<Box<dyn Any>, StateMachineError>;
 
-        /// Appends the key that a row has in this index, and returns whether it has one.
-        fn append_key(&self, row: &dyn Any, bytes: &mut Vec<u8>) -> Result<bool, StateMachineError>;
+        /// Passes on each key that a row has in this index. These begin with the name of the index.
+        fn keys_of(&self, row: &dyn Any, add: &mut dyn FnMut(Vec<u8>)) -> Result<(), StateMachineError>;
 
         /// Returns the row's own key, with which the key of its entry ends.
         fn key_of_row<'a>(&self, entry: &'a [u8]) -> Option<&'a [u8]>;
@@ -156,6 +157,11 @@ mod sealed {
         }
 
         fn as_index(&self) -> Option<&dyn AnyIndex> {
+            None
+        }
+
+        /// Returns the `DueCall` of a schedule. Its type names a transaction, which depends on this module.
+        fn due_call(&self) -> Option<Box<dyn Any>> {
             None
         }
 
@@ -273,13 +279,21 @@ impl Schema {
         }
     }
 
-    /// This also finds the store's own table.
+    /// This also finds the store's own tables.
     pub(super) fn named(self, name: &str) -> Option<&'static dyn AnyTable> {
-        self.0.iter().copied().chain([&CATALOG as &dyn AnyTable]).find(|table| table.identity().0 == name)
+        self.0
+            .iter()
+            .copied()
+            .chain([&CATALOG as &dyn AnyTable, &DUE_ORDER])
+            .find(|table| table.identity().0 == name)
     }
 
     pub(super) fn indexes(self) -> impl Iterator<Item = &'static dyn AnyIndex> {
         self.0.iter().filter_map(|table| table.as_index())
+    }
+
+    pub(super) fn schedules(self) -> impl Iterator<Item = &'static str> {
+        self.0.iter().map(|table| table.identity()).filter(|(_, kind)| *kind == Kind::Schedule).map(|it| it.0)
     }
 
     /// Returns the name and the declared capacity of each queue.

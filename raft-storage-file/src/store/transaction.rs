@@ -252,6 +252,10 @@ pub struct Transaction<'a> {
     pub(super) started_version: u32,
     /// In a run, the size that the rows of the entry may have, and that of the whole entry.
     limit: (usize, usize),
+    /// Unix time in milliseconds. `None` where every node runs the application's code.
+    pub(super) date: Option<u64>,
+    /// While a plain entry calls `fire`, the value of each row before each change.
+    undo: Option<Vec<(Vec<u8>, Option<Vec<u8>>)>>,
 }
 
 /// Who writes a row.
@@ -348,6 +352,8 @@ impl<'a> Transaction<'a> {
             compares_rows: true,
             started_version: 0,
             limit: (0, 0),
+            date: None,
+            undo: None,
         }
     }
 
@@ -380,6 +386,22 @@ impl<'a> Transaction<'a> {
         };
         let written = self.view.health.guard(|| write(rows, &mut self.change));
         self.noted(written)
+    }
+
+    /// Calls `fire` in a plain entry. If that asks for the date, it is undone, and waits for the switch.
+    pub(super) fn fire_plain(
+        &mut self,
+        fire: impl FnOnce(&mut Self) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        let capacities: Arc<Capacities> = self.capacities.clone();
+        self.undo = Some(Vec::new());
+        let (result, undo) = (fire(self), self.undo.take().unwrap_or_default());
+        if !self.view.error.get().is_some_and(|it| matches!(it.cause, Cause::NoDate)) {
+            return result;
+        }
+        self.clear_error()?;
+        (self.view.capacities, self.view.catalog) = (capacities, OnceLock::new());
+        undo.into_iter().rev().try_for_each(|(key, value)| self.set_derived(&key, value).map(drop))
     }
 
     /// Called before each entry. Returns whether the capacities have changed.
@@ -424,6 +446,10 @@ impl<'a> Transaction<'a> {
     fn store(&mut self, key: &[u8], value: Option<Vec<u8>>, is_result: bool) -> Result<bool, StoreError> {
         if !self.is_plain() {
             return self.store_in_overlay(key, value);
+        }
+        if self.undo.is_some() {
+            let previous: Option<Vec<u8>> = self.get_raw(key)?;
+            self.undo.get_or_insert_default().push((key.to_vec(), previous));
         }
         let stored = value.map(|value| with_checksum(key, value));
         self.with_stored_rows(|rows, change| {

@@ -69,6 +69,10 @@ impl Ticket {
         self.rows.fetch_add((rows + (bytes >> 10)) as u64, Relaxed);
     }
 
+    pub(super) fn needs_turn(&self) -> bool {
+        self.rows.load(Relaxed) > FREE_ROWS
+    }
+
     /// Blocks until the read may fetch more rows, or has left. Returns false if it must be refused.
     pub(super) fn wait(&self) -> bool {
         let (rows, turns): (u64, &Turns) = (self.rows.load(Relaxed), &self.turns);
@@ -91,7 +95,7 @@ impl Ticket {
 
     /// Passes the turn on.
     pub(super) fn leave(&self) {
-        if self.rows.load(Relaxed) > FREE_ROWS {
+        if self.needs_turn() {
             let mut line = self.turns.line();
             self.turns.remove(&mut line, (false, self.number));
             self.turns.remove(&mut line, (true, self.number));

@@ -66,10 +66,19 @@ pub struct Replayed<'a> {
     pub command: &'a [u8],
     /// The output of the whole state machine, in MessagePack. `None` if the cluster has skipped the command.
     pub output: Option<Result<Bytes, StateMachineError>>,
-    /// After the switch, the bytes of the [`Executed`] entry, which replace `output`. `fire` has no command.
+    /// After the switch, the bytes of the [`Executed`] entry, which replace `output`. A tick has no command.
     pub executed: Option<Bytes>,
     /// See [`Replayer::run_again`].
     pub rehearsed: Option<Rehearsed>,
+}
+
+/// Returns the work of a tick that has run the application's code.
+fn own_work(entry: Executed<'_>) -> Option<Rerun<'_>> {
+    match entry.work {
+        Work::Fire => Some(Rerun::Fire),
+        Work::DueKey => Some(Rerun::DueKey(entry.output)),
+        _ => None,
+    }
 }
 
 /// Why a [`Replayer`] can't continue.
@@ -207,8 +216,7 @@ impl Replayer {
             self.machine.clear_outputs();
             for logged in entries {
                 if let (Some(entry), Payload::Command(bytes)) = (Executed::of(logged), &logged.payload)
-                    && let Some(command) =
-                        self.command_in(entry).or((entry.work == Work::Fire).then_some(&[]))
+                    && let Some(command) = self.command_in(entry).or(own_work(entry).map(|_| &[][..]))
                 {
                     let (executed, rehearsed) = (Some(bytes.clone()), rehearsed.take());
                     report(Replayed { id: logged.id, command, output: None, executed, rehearsed });
@@ -241,12 +249,11 @@ impl Replayer {
         let Some(logged) = Executed::of(entry).filter(|_| self.runs_again) else { return Ok((None, None)) };
         let is_correction: bool = (self.machine.machine_type().is_correction)(logged.request);
         let command: Option<&[u8]> = self.command_in(logged).filter(|_| !is_correction);
-        let work: Option<Rerun<'_>> =
-            command.map(Rerun::Command).or((logged.work == Work::Fire).then_some(Rerun::Fire));
+        let work: Option<Rerun<'_>> = command.map(Rerun::Command).or(own_work(logged));
         let is_first: bool = !std::mem::replace(&mut self.has_begun_rehearsal, true);
         let store: &mut dyn Executor = self.executor().expect("the store has switched");
         let rehearsed: Option<Rehearsed> = if is_first { store.begin_rehearsal() } else { Ok(()) }
-            .and_then(|()| store.rehearse(Position::new(entry.id).with_time(entry.time), work, logged.rows))
+            .and_then(|()| store.rehearse(Position::new(entry.id).with_time(entry.time), work, logged))
             .map_err(|error| ReplayFailure {
                 id: entry.id,
                 command,

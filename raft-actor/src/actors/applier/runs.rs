@@ -18,9 +18,6 @@ use crate::{
     types::Time,
 };
 
-/// A run takes no further request after this time, so that the disks work while the next one executes.
-const RUN_TIME: Duration = Duration::from_millis(5);
-
 #[derive(Clone, Copy)]
 pub(super) struct RunRules {
     entry_bytes_max: usize,
@@ -73,13 +70,14 @@ impl Machine {
         runtime: &dyn Runtime,
     ) -> (Result<RunResult, StateMachineError>, Duration) {
         let (began, time): (Time, _) = (runtime.now(), order.time);
-        let setup = RunSetup { is_fresh: order.is_fresh, entry_bytes_max, progress: self.progress.shared() };
-        let is_over = || {
-            self.progress.set();
-            runtime.now().since(began) >= RUN_TIME
-        };
         let (date, result) = (runtime.unix_time().as_millis() as u64, RunResult::default());
-        let mut run = Run { order, setup, date, survives_failures, is_over: &is_over, result };
+        let setup =
+            RunSetup { is_fresh: order.is_fresh, entry_bytes_max, date, progress: self.progress.shared() };
+        let has_taken = |time: Duration| {
+            self.progress.set();
+            runtime.now().since(began) >= time
+        };
+        let mut run = Run { order, setup, survives_failures, has_taken: &has_taken, result };
         let _span = tracing::debug_span!("run", after = run.order.after.index.0).entered();
         let batch = AssertUnwindSafe(|| self.state_machine.execute_batch(&mut run));
         let outcome = self.deadline_meter.during(|| catch_unwind(batch));

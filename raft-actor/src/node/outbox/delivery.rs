@@ -1,33 +1,31 @@
-//! Delivers the events of the outboxes in a group, while this node leads it.
+//! What the deliveries of one outbox share, and how a leader reads, sends and acknowledges its events.
 
 use std::{
     any::Any,
     collections::{BTreeMap, BTreeSet},
     error::Error,
-    future::pending,
     iter::successors,
     panic::AssertUnwindSafe,
-    pin::pin,
-    sync::{Arc, OnceLock},
+    sync::{Arc, Mutex, OnceLock, PoisonError, Weak},
     time::Duration,
 };
 
 use bytes::Bytes;
-use futures_util::{
-    FutureExt, StreamExt,
-    future::{Either, select},
-    stream::FuturesUnordered,
-};
+use futures_util::FutureExt;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::Semaphore;
 
-use super::gate::Gate;
+use super::{
+    gate::Gate,
+    retry_after::RetryAfter,
+    tracker::{Acknowledgement, Tracker},
+};
 use crate::{
-    error::{WriteError, wording::CANNOT_DELIVER},
+    error::WriteError,
     node::{Consistency, FeedEvent, Node, Untyped, retry::Retry},
-    runtime::{BoxFuture, Runtime as _, Watch, sleep, timeout},
-    state_machine::{FeedView, Page, StateMachineError, reason_of},
-    types::{ShardId, Term, Time},
+    runtime::{BoxFuture, sleep, timeout},
+    state_machine::{FeedView, NO_OUTBOX, StateMachineError, WaitingEvent, reason_of},
+    types::{GroupId, ShardId, Term},
 };
 
 const ATTEMPT_MAX: Duration = Duration::from_secs(60);
@@ -36,12 +34,10 @@ const ATTEMPT_MAX: Duration = Duration::from_secs(60);
 /// count separately, so that receivers that hang delay the other shards only once.
 const ATTEMPTS_MAX: usize = 64;
 
-const SLOW_FAILURE: Duration = Duration::from_secs(1);
-
 const CAUSES_MAX: usize = 8;
 
 /// The next leader repeats the events since the last acknowledgement.
-const ACKNOWLEDGE_EVERY: Duration = Duration::from_secs(1);
+pub(super) const ACKNOWLEDGE_EVERY: Duration = Duration::from_secs(1);
 
 /// How long a delivery may fail before it raises an alarm.
 pub(super) const GRACE: Duration = Duration::from_secs(10);
@@ -61,7 +57,7 @@ pub(crate) trait Outboxes: Send + Sync + 'static {
         node: &Node<Untyped>,
         term: Option<Term>,
         shard: Option<ShardId>,
-        number: u64,
+        acknowledgement: &Acknowledgement,
     ) -> BoxFuture<'static, Result<bool, WriteError>>;
 
     /// Returns the node whose membership has the origin of the events in `node`.
@@ -72,6 +68,8 @@ pub(crate) trait Outboxes: Send + Sync + 'static {
 
 type Attempt = BoxFuture<'static, Result<(), StateMachineError>>;
 
+type Trackers = BTreeMap<(GroupId, Option<ShardId>), Weak<Tracker>>;
+
 /// What a call of `deliver` shares among the groups of a process.
 pub(crate) struct Delivery {
     /// The name for operators.
@@ -79,17 +77,16 @@ pub(crate) struct Delivery {
     /// The name in the state, if `deliver_outbox` has started the delivery.
     pub(super) outbox: Option<&'static str>,
     pub(super) outboxes: Box<dyn Outboxes>,
-    /// The shard and the number of the last event that an operator has skipped.
-    pub(super) skipped: Watch<(Option<ShardId>, u64)>,
+    trackers: Mutex<Trackers>,
     pub(super) gate: Arc<Gate>,
     origin: OnceLock<Option<u64>>,
     send: Box<dyn Fn(FeedEvent<Bytes>) -> Result<Attempt, String> + Send + Sync>,
-    attempts: Semaphore,
-    retries: Semaphore,
-    /// How many attempts of one page can run at a time.
-    concurrency: usize,
-    /// Each running attempt of a page but one needs a permit, so shards don't multiply the concurrency.
-    extra_attempts: Semaphore,
+    pub(super) attempts: Semaphore,
+    pub(super) retries: Semaphore,
+    /// How many attempts of one outbox can run at a time.
+    pub(super) concurrency: usize,
+    /// Each running attempt of an outbox but one needs a permit, so shards don't multiply the concurrency.
+    pub(super) extra_attempts: Semaphore,
 }
 
 impl Delivery {
@@ -110,7 +107,7 @@ impl Delivery {
         Delivery {
             name,
             outbox,
-            skipped: Watch::default(),
+            trackers: Mutex::default(),
             gate: Arc::default(),
             origin: OnceLock::new(),
             outboxes: Box::new(outboxes),
@@ -139,56 +136,76 @@ impl Delivery {
         Ok(*self.origin.get_or_init(|| membership.origin()))
     }
 
-    /// Returns a future that delivers in each term that `node` leads, until it stops.
-    pub(super) fn while_leading(self: Arc<Self>, node: &Node<Untyped>) -> BoxFuture<'static, ()> {
-        let own = node.clone();
-        node.leader_loop(self.name, move |leading| {
-            Leader { delivery: self.clone(), node: own.clone(), term: leading.fence() }.run()
-        })
+    fn feed<'a>(&self, state: &'a dyn Any, shard: Option<ShardId>) -> Option<Option<FeedView<'a>>> {
+        self.feeds(state).into_iter().find(|(it, _)| *it == shard).map(|(_, feed)| feed)
+    }
+
+    /// Returns the outboxes that this node drains as the leader of a group.
+    pub(super) fn trackers(&self, group: GroupId) -> BTreeMap<Option<ShardId>, Arc<Tracker>> {
+        let trackers = self.trackers.lock().unwrap_or_else(PoisonError::into_inner);
+        let own = trackers.iter().filter(|((it, _), _)| *it == group);
+        own.filter_map(|((_, shard), tracker)| Some((*shard, tracker.upgrade()?))).collect()
     }
 }
 
-struct Leader {
-    delivery: Arc<Delivery>,
-    node: Node<Untyped>,
-    term: Term,
+/// What one read of an outbox has found.
+#[derive(Default)]
+pub(super) struct Found {
+    pub(super) delivered: u64,
+    pub(super) last: u64,
+    pub(super) key_parts: (Option<&'static str>, Option<u64>),
+    pub(super) takes_singles: bool,
+    /// `None` if the read has not looked for new events.
+    pub(super) new: Option<Vec<WaitingEvent>>,
+    pub(super) retries: Vec<WaitingEvent>,
+    /// The events of retries that wait no longer.
+    pub(super) gone: Vec<u64>,
+}
+
+impl Found {
+    fn of(feed: Option<FeedView<'_>>, after: Option<u64>, retries: Vec<u64>) -> Result<Found, String> {
+        let (feed, delivered) = feed.and_then(|it| Some((it, it.delivered?))).ok_or(NO_OUTBOX)?;
+        let new = after.map(|after| feed.waiting_after(after, usize::MAX)).transpose()?;
+        let (last, key_parts, takes_singles) = (feed.last, (feed.key_prefix, None), feed.takes_singles);
+        let mut found = Found { delivered, last, key_parts, takes_singles, new, ..Found::default() };
+        for number in retries {
+            match feed.waiting_event(number) {
+                Some(event) => found.retries.push(event),
+                None => found.gone.push(number),
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// Why an attempt has failed, and how long the next one must wait.
+pub(super) struct Refusal {
+    pub(super) reason: String,
+    pub(super) delay: Duration,
+}
+
+pub(super) struct Leader {
+    pub(super) delivery: Arc<Delivery>,
+    pub(super) node: Node<Untyped>,
+    pub(super) term: Term,
 }
 
 impl Leader {
-    /// Drains each outbox that has events, all at the same time.
-    async fn run(self) {
-        let (mut draining, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
-        loop {
-            let step = {
-                let drained = pin!(async {
-                    match draining.next().await {
-                        Some(shard) => shard,
-                        None => pending().await,
-                    }
-                });
-                match select(drained, pin!(self.wait_for_events(busy.clone()))).await {
-                    Either::Left((shard, _)) => Either::Left(shard),
-                    Either::Right((shards, _)) => Either::Right(shards),
-                }
-            };
-            match step {
-                Either::Left(shard) => _ = busy.remove(&shard),
-                Either::Right(shards) => {
-                    draining.extend(shards.iter().map(|shard| self.drain(*shard)));
-                    busy.extend(shards);
-                }
-            }
-        }
+    pub(super) fn track(&self, shard: Option<ShardId>) -> Arc<Tracker> {
+        let tracker: Arc<Tracker> = Arc::default();
+        let mut trackers = self.delivery.trackers.lock().unwrap_or_else(PoisonError::into_inner);
+        trackers.insert((self.node.group(), shard), Arc::downgrade(&tracker));
+        tracker
     }
 
     /// Returns the outboxes that have undelivered events, and are not `busy`. A missing outbox counts, so
     /// that it fails.
-    async fn wait_for_events(&self, busy: BTreeSet<Option<ShardId>>) -> Vec<Option<ShardId>> {
+    pub(super) async fn wait_for_events(&self, busy: BTreeSet<Option<ShardId>>) -> Vec<Option<ShardId>> {
         let delivery = self.delivery.clone();
         let found = self.node.wait_for_any(move |state| {
             let mut feeds = delivery.feeds(state);
             feeds.retain(|(shard, feed)| {
-                feed.is_none_or(|feed| feed.delivered < Some(feed.last)) && !busy.contains(shard)
+                feed.is_none_or(|feed| !feed.is_outbox() || feed.waiting > 0) && !busy.contains(shard)
             });
             (!feeds.is_empty()).then(|| feeds.iter().map(|(shard, _)| *shard).collect())
         });
@@ -199,159 +216,68 @@ impl Leader {
         Vec::new()
     }
 
-    /// Delivers until the outbox is empty, or its shard has left.
-    async fn drain(&self, shard: Option<ShardId>) -> Option<ShardId> {
-        let mut progress = Progress { window: self.delivery.concurrency, ..Progress::default() };
-        loop {
-            let before = self.delivery.skipped.get();
-            let skipped = self.delivery.skipped.wait_for(|it| *it != before && it.0 == shard);
-            // A skip ends the attempt, its backoff and its alarm.
-            if let Either::Left(_) = select(pin!(self.drain_from(shard, &mut progress)), pin!(skipped)).await
-            {
-                return shard;
-            }
-        }
-    }
-
-    async fn drain_from(&self, shard: Option<ShardId>, progress: &mut Progress) {
-        let task = self.delivery.name;
-        let (mut retry, mut hangs) = (Retry::new(self.node.0.clone(), task, GRACE), false);
-        loop {
-            let sent = progress.sent;
-            let turn = if hangs { &self.delivery.retries } else { &self.delivery.attempts }.acquire().await;
-            let began = self.node.0.runtime.now();
-            let result = self.deliver_page(shard, progress).await;
-            hangs = result.is_err() && self.node.0.runtime.now().since(began) >= SLOW_FAILURE;
-            drop(turn);
-            if progress.sent > sent {
-                if retry.is_failing() {
-                    tracing::info!(node = %self.node.id(), task, "delivering again");
-                }
-                retry.succeeded();
-            }
-            match result {
-                Ok(true) => {}
-                Ok(false) => return,
-                Err(reason) => {
-                    if !retry.is_failing() {
-                        tracing::warn!(
-                            node = %self.node.id(), task, ?reason, "cannot deliver; retrying"
-                        );
-                    }
-                    retry.failed(reason).await;
-                }
-            }
-        }
-    }
-
-    /// Delivers some events, and acknowledges them. Returns whether there were any.
-    async fn deliver_page(&self, shard: Option<ShardId>, progress: &mut Progress) -> Result<bool, String> {
+    /// Also returns if the shard has left.
+    pub(super) async fn wait_for_event_after(&self, shard: Option<ShardId>, last: u64) {
         let delivery = self.delivery.clone();
-        let page = self.node.read_any(Consistency::Local, move |state| {
-            let feed = delivery.feeds(state).into_iter().find(|(it, _)| *it == shard);
-            let Some((_, feed)) = feed else { return Ok((Page::default(), None)) };
-            Page::undelivered(feed).map(|page| (page, feed.and_then(|it| it.key_prefix)))
+        let found = self.node.wait_for_any(move |state| {
+            delivery.feed(state, shard).flatten().is_none_or(|feed| feed.last > last).then_some(())
         });
-        let (Page { after, events }, key_prefix) =
-            page.await.map_err(|error| format!("cannot read the outbox: {error}"))??;
-        if events.is_empty() {
-            return Ok(false);
-        }
-        let origin = self.delivery.origin(&self.node).await?;
-        let is_ignored = after < progress.acknowledged;
-        let runtime = &self.node.0.runtime;
-        // The gate comes after the read, so no event of this page is newer than a hold.
-        if self.delivery.gate.pass(runtime).await {
-            // Meanwhile, the shard or the leadership may have moved.
-            let confirmed = self.node.read_any(Consistency::Linearizable, |_| true).await;
-            return confirmed.map_err(|error| format!("cannot read the outbox: {error}"));
-        }
-        let events =
-            events.into_iter().map(|(number, value)| FeedEvent { shard, number, value, key_prefix, origin });
-        let result = self.send_page(shard, after, events.collect(), progress).await;
-        if progress.sent > after {
-            let written = self.acknowledge(shard, progress.sent);
-            written.await.map_err(|error| format!("cannot write the acknowledgement: {error}"))?;
-            progress.acknowledged = progress.sent;
-        }
-        match is_ignored {
-            true => Err("`apply` does not call `Outbox::acknowledge` for the acknowledgement".to_owned()),
-            false => result.map(|()| true),
+        if found.await.is_err() {
+            sleep(&self.node.0.runtime, ACKNOWLEDGE_EVERY).await;
         }
     }
 
-    /// Starts attempts in order, until one fails or an acknowledgement is due, and waits for all of them.
-    /// Returns the failure of the oldest event, which is the one that an operator can skip.
-    async fn send_page(
+    /// Reads a page of the events after a number, and those of the retries. Returns `None` if the shard has
+    /// left.
+    pub(super) async fn read(
         &self,
         shard: Option<ShardId>,
-        after: u64,
-        mut events: Vec<FeedEvent<Bytes>>,
-        progress: &mut Progress,
-    ) -> Result<(), String> {
-        let (runtime, delivery) = (&self.node.0.runtime, &self.delivery);
-        events.retain(|it| it.number > progress.sent);
-        let mut numbers = Vec::from_iter(events.iter().map(|it| it.number)).into_iter().peekable();
-        progress.ahead.retain(|number| *number > after);
-        events.retain(|it| !progress.ahead.contains(&it.number));
-        let (mut events, mut running) = (events.into_iter(), FuturesUnordered::new());
-        let (mut permits, mut failures) = (Vec::new(), BTreeMap::new());
-        let end = runtime.now().after(ACKNOWLEDGE_EVERY);
-        let mut due = end;
+        after: Option<u64>,
+        retries: Vec<u64>,
+    ) -> Result<Option<Found>, String> {
+        let unreadable = |error| format!("cannot read the outbox: {error}");
         loop {
-            while let Some(number) = numbers.next_if(|it| progress.ahead.remove(it)) {
-                progress.sent = number;
+            let (delivery, retries) = (self.delivery.clone(), retries.clone());
+            let found = self.node.read_any(Consistency::Local, move |state| {
+                delivery.feed(state, shard).map(|feed| Found::of(feed, after, retries)).transpose()
+            });
+            let Some(mut found) = found.await.map_err(unreadable)?? else { return Ok(None) };
+            if found.retries.is_empty() && found.new.as_ref().is_none_or(Vec::is_empty) {
+                found.key_parts.1 = self.delivery.origin.get().copied().flatten();
+                return Ok(Some(found));
             }
-            while failures.is_empty() && runtime.now() < end && running.len() < progress.window {
-                if running.len() > permits.len() {
-                    let Ok(permit) = delivery.extra_attempts.try_acquire() else { break };
-                    permits.push(permit);
-                }
-                let Some(event) = events.next() else { break };
-                let (number, key) = (event.number, event.idempotency_key());
-                running.push(self.attempt(event).map(move |result| (number, key, result)));
+            found.key_parts.1 = self.delivery.origin(&self.node).await?;
+            // The gate comes after the read, so none of these events is newer than a hold.
+            if !self.delivery.gate.pass(&self.node.0.runtime).await {
+                return Ok(Some(found));
             }
-            permits.truncate(running.len().saturating_sub(1));
-            let sent = (progress.sent > after).then_some(progress.sent);
-            match select(running.next(), pin!(self.acknowledge_at(&mut due, shard, sent))).await {
-                Either::Left((Some((number, _, Ok(()))), _)) => {
-                    progress.ahead.insert(number);
-                    progress.window = (progress.window + 1).min(delivery.concurrency);
-                }
-                Either::Left((Some((number, key, Err(reason))), _)) => {
-                    failures.insert(number, format!("{CANNOT_DELIVER}{key}: {reason}"));
-                    progress.window = progress.window.div_ceil(2);
-                }
-                _ => return failures.into_values().next().map_or(Ok(()), Err),
-            }
+            // Meanwhile, the shard or the leadership may have moved.
+            self.node.read_any(Consistency::Linearizable, |_| ()).await.map_err(unreadable)?;
         }
     }
 
-    async fn acknowledge(&self, shard: Option<ShardId>, number: u64) -> Result<bool, WriteError> {
+    pub(super) async fn acknowledge(
+        &self,
+        shard: Option<ShardId>,
+        acknowledgement: &Acknowledgement,
+    ) -> Result<bool, WriteError> {
         self.delivery.gate.pass(&self.node.0.runtime).await;
-        self.delivery.outboxes.acknowledge(&self.node, Some(self.term), shard, number).await
+        self.delivery.outboxes.acknowledge(&self.node, Some(self.term), shard, acknowledgement).await
     }
 
-    /// Records the progress while an attempt hangs, so that its event is the one that operators see first.
-    /// Never returns.
-    async fn acknowledge_at(&self, due: &mut Time, shard: Option<ShardId>, sent: Option<u64>) {
-        if let Some(number) = sent {
-            sleep(&self.node.0.runtime, due.since(self.node.0.runtime.now())).await;
-            *due = self.node.0.runtime.now().after(ACKNOWLEDGE_EVERY);
-            // The end of the page repeats this.
-            let _ = self.acknowledge(shard, number).await;
-        }
-        pending().await
-    }
-
-    async fn attempt(&self, event: FeedEvent<Bytes>) -> Result<(), String> {
+    pub(super) async fn attempt(&self, event: Result<FeedEvent<Bytes>, String>) -> Result<(), Refusal> {
+        let refusal = |reason: String| Refusal { reason, delay: Duration::ZERO };
+        let event: FeedEvent<Bytes> = event.map_err(refusal)?;
         let _watch = Retry::new(self.node.0.clone(), self.delivery.name, GRACE)
             .fails_after(ATTEMPT_MAX + GRACE, "a delivery has blocked its thread for over a minute");
         let attempt = AssertUnwindSafe(async { (self.delivery.send)(event)?.await }).catch_unwind();
         match timeout(&self.node.0.runtime, ATTEMPT_MAX, attempt).await {
-            Some(Ok(result)) => result.map_err(|error| reason_of(Ok(with_causes(&*error).into()))),
-            Some(Err(panic)) => Err(reason_of(Err(panic))),
-            None => Err(format!("no result within {} seconds", ATTEMPT_MAX.as_secs())),
+            Some(Ok(result)) => result.map_err(|error| Refusal {
+                reason: reason_of(Ok(with_causes(&*error).into())),
+                delay: error.downcast_ref().map_or(Duration::ZERO, RetryAfter::delay),
+            }),
+            Some(Err(panic)) => Err(refusal(reason_of(Err(panic)))),
+            None => Err(refusal(format!("no result within {} seconds", ATTEMPT_MAX.as_secs()))),
         }
     }
 }
@@ -363,16 +289,4 @@ fn with_causes(error: &(dyn Error + 'static)) -> String {
         true => text,
         false => format!("{text}: {cause}"),
     })
-}
-
-/// The numbers through which this leader has sent and acknowledged the events of an outbox.
-#[derive(Default)]
-struct Progress {
-    sent: u64,
-    acknowledged: u64,
-    /// The events that have arrived before an older one, so that no retry repeats them. At most a page.
-    ahead: BTreeSet<u64>,
-    /// How many attempts may run now. A failure halves it, and a success adds one, so a receiver that is down
-    /// gets one request per retry.
-    window: usize,
 }

@@ -9,8 +9,8 @@ use super::ShardedNode;
 use crate::{
     error::{ReadError, WriteError},
     node::{
-        AnyNode, Consistency, Delivery, FeedEvent, FeedReader, Fetch, Node, Outboxes, Untyped,
-        feed::FeedHistory,
+        Acknowledgement, AnyNode, Consistency, Delivery, FeedEvent, FeedReader, Fetch, Node, Outboxes,
+        Untyped, feed::FeedHistory,
     },
     replica::command::{BuiltIn, SessionCommand},
     runtime::{BoxFuture, Runtime as _, sleep, timeout},
@@ -144,7 +144,7 @@ impl<S: Sharded> ShardedNode<S> {
 fn named(router: &Router, name: &'static str) -> ShardOutboxes {
     let application = router.application;
     let acknowledge = Box::new(move |node: &Node<Untyped>, term, shard, number| {
-        application.submit_encoded(node, term, shard, 1, &BuiltIn::acknowledgement(name, number))
+        application.submit_encoded(node, term, shard, 1, &BuiltIn::acknowledgement(name, number, &[]))
     });
     ShardOutboxes { application, acknowledge, map_node: router.map_node.cast() }
 }
@@ -190,9 +190,10 @@ impl Outboxes for ShardOutboxes {
         node: &Node<Untyped>,
         term: Option<Term>,
         shard: Option<ShardId>,
-        number: u64,
+        acknowledgement: &Acknowledgement,
     ) -> BoxFuture<'static, Result<bool, WriteError>> {
-        let outcome = (self.acknowledge)(node, term, shard.expect("`feeds` names each shard"), number);
+        let outcome =
+            (self.acknowledge)(node, term, shard.expect("`feeds` names each shard"), acknowledgement.through);
         Box::pin(outcome.map(|outcome| outcome.map(|reply| matches!(reply, Reply::Output(_)))))
     }
 

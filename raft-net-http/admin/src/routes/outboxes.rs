@@ -1,4 +1,4 @@
-//! `/raft/v1/outboxes`: the backlogs, the waiting events, and the skip of one. Any node asks the leaders.
+//! `/raft/v1/outboxes`: the backlogs, the waiting events, and their skips. Any node asks the leaders.
 
 use std::collections::BTreeMap;
 
@@ -23,6 +23,9 @@ use crate::{
 struct Named {
     outbox: String,
     key: Option<String>,
+    keys: Option<Vec<String>>,
+    #[serde(default)]
+    failing: bool,
 }
 
 pub(crate) async fn backlogs(target: Target) -> Answer<BTreeMap<String, OutboxBacklog>> {
@@ -32,13 +35,14 @@ pub(crate) async fn backlogs(target: Target) -> Answer<BTreeMap<String, OutboxBa
 }
 
 pub(crate) async fn events(target: Target, body: Bytes) -> Answer<Vec<WaitingEvent>> {
-    let (Named { outbox, .. }, mut events) = (named(&body)?, Vec::new());
+    let (Named { outbox, failing, .. }, mut events) = (named(&body)?, Vec::new());
     let survey = target.shared.survey(target.group).await;
     survey.check_complete(target.group)?;
     for Replica { group, node, address } in replicas(&target, &survey, &outbox)? {
-        let question = Question::WaitingEvents(outbox.clone()).about(group);
+        let question = if failing { Question::FailingEvents } else { Question::WaitingEvents };
+        let question = question(outbox.clone()).about(group);
         events.extend(match node == target.shared.process.id() {
-            true => own_events(&target.shared.process.local(group)?, outbox.clone()).await?,
+            true => own_events(&target.shared.process.local(group)?, outbox.clone(), failing).await?,
             false => {
                 rpc::ask(&target.shared, node, &address, question, target.shared.process.change_timeout())
                     .await?
@@ -48,49 +52,86 @@ pub(crate) async fn events(target: Target, body: Bytes) -> Answer<Vec<WaitingEve
     Ok(web::Json(events))
 }
 
-pub(crate) async fn skip(target: Target, body: Bytes) -> Answer<()> {
-    let Named { outbox, key } = named(&body)?;
-    let key =
-        key.ok_or_else(|| ApiError::new(ErrorKind::Invalid, "the body needs the `key` of the event"))?;
-    let message = format!(
-        "{key:.80?} is not the key of the oldest waiting event, in the outbox or in a shard; it may wait \
-         behind another one, have been delivered, or be in a moving shard; see `raftctl outbox list`"
-    );
+/// With `keys`, the response lists those that were skipped. With one `key`, it is empty, or an error.
+pub(crate) async fn skip(target: Target, body: Bytes) -> Answer<Option<Vec<String>>> {
+    let Named { outbox, key, keys, .. } = named(&body)?;
+    let (keys, is_single): (Vec<String>, bool) = match (key, keys) {
+        (Some(key), None) => (vec![key], true),
+        (None, Some(keys)) => (keys, false),
+        _ => {
+            return Err(
+                ApiError::new(ErrorKind::Invalid, "the body needs the `key` of the event, or `keys`").into()
+            );
+        }
+    };
     let survey = target.shared.survey(target.group).await;
-    let mut failure =
-        survey.check_complete(target.group).err().unwrap_or(ApiError::new(ErrorKind::Conflict, message));
-    for Replica { group, node, address } in replicas(&target, &survey, &outbox)? {
-        let question = Question::SkipEvent { outbox: outbox.clone(), key: key.clone() }.about(group);
-        let skipped = match node == target.shared.process.id() {
-            true => skip_own(&target.shared.process.local(group)?, outbox.clone(), key.clone()).await,
-            false => {
-                rpc::ask(&target.shared, node, &address, question, target.shared.process.change_timeout())
-                    .await
-            }
-        };
-        match skipped {
-            Ok(true) => return Ok(web::Json(())),
-            Ok(false) => {}
-            // Another group may have the event.
-            Err(error) => failure = error,
+    let (mut failure, mut skipped) = (survey.check_complete(target.group).err(), Vec::new());
+    for replica in replicas(&target, &survey, &outbox)? {
+        match skip_on(&target, replica, outbox.clone(), keys.clone()).await {
+            Ok(keys) => skipped.extend(keys),
+            // Another group may have the events.
+            Err(error) => failure = Some(error),
+        }
+        if skipped.len() == keys.len() {
+            return Ok(web::Json((!is_single).then_some(skipped)));
         }
     }
-    Err(failure.into())
+    match (failure, &keys[..]) {
+        (Some(failure), _) if skipped.is_empty() => Err(failure.into()),
+        (_, [key]) if is_single => {
+            let message = format!(
+                "{key:.80?} is not the key of the oldest waiting event, nor of a failing one; it may wait \
+                 behind another one, have been delivered, or be in a moving shard; see `raftctl outbox list`"
+            );
+            Err(ApiError::new(ErrorKind::Conflict, message).into())
+        }
+        _ => Ok(web::Json(Some(skipped))),
+    }
 }
 
-pub(crate) async fn own_events(local: &LocalNode, outbox: String) -> Result<Vec<WaitingEvent>, ApiError> {
-    let events = local.node.waiting_events(outbox).await;
+async fn skip_on(
+    target: &Target,
+    Replica { group, node, address }: Replica,
+    outbox: String,
+    keys: Vec<String>,
+) -> Result<Vec<String>, ApiError> {
+    let (shared, timeout) = (&target.shared, target.shared.process.change_timeout());
+    match &keys[..] {
+        _ if node == shared.process.id() => skip_own(&shared.process.local(group)?, outbox, keys).await,
+        // A peer of release 0.2.0 knows only this question.
+        [key] => {
+            let question = Question::SkipEvent { outbox, key: key.clone() }.about(group);
+            let is_skipped: bool = rpc::ask(shared, node, &address, question, timeout).await?;
+            Ok(if is_skipped { keys } else { Vec::new() })
+        }
+        _ => {
+            rpc::ask(shared, node, &address, Question::SkipEvents { outbox, keys }.about(group), timeout)
+                .await
+        }
+    }
+}
+
+pub(crate) async fn own_events(
+    local: &LocalNode,
+    outbox: String,
+    only_failing: bool,
+) -> Result<Vec<WaitingEvent>, ApiError> {
+    let events = local.node.waiting_events(outbox, only_failing).await;
     let events = events.map_err(|reason| ApiError::new(ErrorKind::Unavailable, reason))?;
-    let convert = |(key, text)| {
+    let events = events.into_iter().map(|listed| {
         let mut event = WaitingEvent::default();
-        (event.key, event.text) = (key, text);
+        (event.key, event.text, event.error) = (listed.key, listed.text, listed.error);
         event
-    };
-    Ok(events.into_iter().map(convert).collect())
+    });
+    Ok(events.collect())
 }
 
-pub(crate) async fn skip_own(local: &LocalNode, outbox: String, key: String) -> Result<bool, ApiError> {
-    local.node.skip_event(outbox, key).await.map_err(|error| match error {
+pub(crate) async fn skip_own(
+    local: &LocalNode,
+    outbox: String,
+    keys: Vec<String>,
+) -> Result<Vec<String>, ApiError> {
+    local.node.skip_events(outbox, keys).await.map_err(|error| match error {
         WriteError::Rejected { .. } => ApiError { error: ErrorKind::Unavailable, ..error.into() },
         error => error.into(),
     })

@@ -27,7 +27,29 @@ impl Operator {
         self.repeat(|| self.http.read("/raft/v1/outboxes/events", &json!({ "outbox": outbox })))
     }
 
-    /// Discards the event with this idempotency key. It must be the oldest one of its outbox or its shard.
+    /// Returns the events whose last attempt has failed: the oldest 10,000 of each group.
+    ///
+    /// # Errors
+    ///
+    /// Every [`ClientError`] except [`ClientError::Unknown`].
+    pub fn failing_events(&self, outbox: &str) -> Result<Vec<WaitingEvent>, ClientError> {
+        self.repeat(|| {
+            self.http.read("/raft/v1/outboxes/events", &json!({ "outbox": outbox, "failing": true }))
+        })
+    }
+
+    /// Does the same as [`Operator::skip_event`] for several events, and returns the keys of those that it has
+    /// discarded.
+    ///
+    /// # Errors
+    ///
+    /// Every [`ClientError`].
+    pub fn skip_events(&self, outbox: &str, keys: &[String]) -> Result<Vec<String>, ClientError> {
+        self.post("/raft/v1/outboxes/skip", &json!({ "outbox": outbox, "keys": keys }))
+    }
+
+    /// Discards the event with this idempotency key. It must fail, or be the oldest one of its outbox or its
+    /// shard.
     ///
     /// # Errors
     ///

@@ -155,7 +155,7 @@ async fn a_rehearsal_runs_the_commands_again() {
     );
 
     let (lines, result) = replay(store::builder::<Silent>(), &[&data, "--against"]);
-    assert_refused(result, &["1 of 3 commands and 1 calls of `fire`"]);
+    assert_refused(result, &["1 of 3 commands and 1 due keys or calls of `fire`"]);
     let totals = |line: &Value| [&line["rows"], &line["before"]["rows"]].map(|it| it[0]["value"].clone());
     assert_eq!(Vec::from_iter(lines.iter().map(totals)), [[7, 100], [8, 105]]);
 }

@@ -8,12 +8,20 @@ use std::{
 };
 
 use raft_actor::{
-    ClusterTime, SnapshotView,
+    ClusterTime, Encoding, SnapshotView,
     internal::offline::{Fault, decode_edited},
 };
 
 use super::{Dump, Result};
-use crate::store::{capacities::Capacities, database::Database, transaction::Transaction};
+use crate::{
+    store::{
+        capacities::Capacities,
+        database::Database,
+        key::{after, row_key},
+        transaction::Transaction,
+    },
+    store_format::Row,
+};
 
 /// The size of the rows in one transaction.
 const BATCH_BYTES: usize = 16 << 20;
@@ -112,9 +120,33 @@ impl Importer {
                 Ok(tables.begin_version(version)?)
             }),
         )?;
+        schema.schedules().try_for_each(|name| order_keys(self.dump, &self.database, name))?;
         while take_steps(self.dump, &self.database, STEP_BYTES.div_ceil(self.row_bytes_max))? {}
         self.dump.snapshot(&self.database)
     }
+}
+
+/// Sorts the keys of a schedule by their dates.
+fn order_keys(dump: Dump, database: &Arc<Database>, schedule: &str) -> Result<()> {
+    let first: Vec<u8> = row_key(schedule, &());
+    let (end, mut next): (Vec<u8>, Option<Vec<u8>>) = (after(first.clone()), Some(first.clone()));
+    while let Some(start) = next.take() {
+        let order = |tables: &mut Transaction<'_>| {
+            let rows: Vec<Row> =
+                tables.raw_scan(&start, Some(&end))?.take(BATCH_ROWS).collect::<Result<_, _>>()?;
+            next = rows.last().map(|(key, _)| [&key[..], &[0]].concat());
+            rows.iter().try_for_each(|(key, value)| {
+                Ok(tables.set_order(
+                    schedule,
+                    &key[first.len()..],
+                    &Encoding::decode_row_value(value)?,
+                    true,
+                )?)
+            })
+        };
+        dump.write(database, Box::new(order))?;
+    }
+    Ok(())
 }
 
 /// Fills indexes and empties dropped tables for one transaction. Returns whether steps remain.

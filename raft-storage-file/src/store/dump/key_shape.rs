@@ -6,6 +6,7 @@ use raft_actor::{
     internal::offline::{Token, Tokens},
 };
 use serde::Serialize;
+use uuid::Uuid;
 
 use crate::store::key::{Encode, Shape};
 
@@ -23,7 +24,18 @@ impl Shape {
                 });
             }
             Shape::Text => out.extend(pack(&String::take_from(stored)?)?),
-            Shape::Bytes => out.extend(pack(&Bytes::from(Vec::take_from(stored)?))?),
+            Shape::Bytes { .. } => out.extend(pack(&Bytes::from(Vec::take_from(stored)?))?),
+            Shape::Uuid => out.extend(pack(&Uuid::take_from(stored)?.to_string())?),
+            Shape::Bool => out.extend(pack(&bool::take_from(stored)?)?),
+            Shape::Option(inner) => match (bool::take_from(stored)?, &**inner) {
+                (false, _) => out.extend(pack(&())?),
+                // Without the array, `Some(None)` would be null, too.
+                (true, Shape::Option(_)) => {
+                    rmp::encode::write_array_len(out, 1).ok()?;
+                    inner.export(stored, out)?;
+                }
+                (true, _) => inner.export(stored, out)?,
+            },
             Shape::Tuple(parts) => {
                 rmp::encode::write_array_len(out, parts.len() as u32).ok()?;
                 parts.iter().try_for_each(|part| part.export(stored, out))?;
@@ -34,6 +46,14 @@ impl Shape {
 
     /// Reverses [`Shape::export`].
     pub(in crate::store) fn import(&self, tokens: &mut Tokens<'_>, stored: &mut Vec<u8>) -> Option<()> {
+        if let Shape::Option(inner) = self {
+            let is_some: bool = tokens.peek().ok()? != Token::Null;
+            if !is_some || matches!(**inner, Shape::Option(_)) {
+                tokens.next().ok().filter(|it| matches!(it, Token::Null | Token::Array(1)))?;
+            }
+            is_some.append_to(stored);
+            return if is_some { inner.import(tokens, stored) } else { Some(()) };
+        }
         match (self, tokens.next().ok()?) {
             (&Shape::Integer { bytes, is_signed }, token) => {
                 let integer = |it: i64| it.try_into().map_or(Token::I64(it), Token::U64);
@@ -54,8 +74,15 @@ impl Shape {
                 text.append_to(stored);
                 Some(())
             }
-            (Shape::Bytes, Token::Bytes(bytes)) => {
-                bytes.append_to(stored);
+            (Shape::Bytes { length }, Token::Bytes(bytes)) => {
+                length.is_none_or(|it| it == bytes.len()).then(|| bytes.append_to(stored))
+            }
+            (Shape::Uuid, Token::Bytes(bytes)) => Uuid::from_slice(bytes).ok().map(|it| it.append_to(stored)),
+            (Shape::Uuid | Shape::Bytes { length: Some(16) }, Token::Str(text)) => {
+                Uuid::try_parse(text).ok().map(|it| it.append_to(stored))
+            }
+            (Shape::Bool, Token::Bool(value)) => {
+                value.append_to(stored);
                 Some(())
             }
             (Shape::Tuple(parts), Token::Array(count)) if count == parts.len() => {
@@ -72,7 +99,11 @@ impl Shape {
                 format!("{}{}", if *is_signed { 'i' } else { 'u' }, bytes * 8)
             }
             Shape::Text => "a string".to_owned(),
-            Shape::Bytes => "`$bytes`".to_owned(),
+            Shape::Bytes { length: None } => "`$bytes`".to_owned(),
+            Shape::Bytes { length: Some(length) } => format!("`$bytes` of length {length}"),
+            Shape::Uuid => "a UUID".to_owned(),
+            Shape::Bool => "bool".to_owned(),
+            Shape::Option(inner) => format!("{} or null", inner.name()),
             Shape::Tuple(parts) => format!("[{}]", Vec::from_iter(parts.iter().map(Shape::name)).join(", ")),
         }
     }

@@ -15,11 +15,12 @@ use crate::store::{
     AnyTable, FeedTable, Index, Standalone, Store, StoreResult, Table, Transaction, View, run::Running,
 };
 
-const ENTRY_BYTES_MAX: usize = 20_000;
+pub(super) const ENTRY_BYTES_MAX: usize = 20_000;
 
 /// Calls `work` in one run, whose rows the store never writes.
-fn in_run<S: Store>(store: &mut Standalone<S>, mut work: impl FnMut(&mut Running<'_, '_>)) {
-    let setup = RunSetup { is_fresh: true, entry_bytes_max: ENTRY_BYTES_MAX, progress: Arc::default() };
+pub(super) fn in_run<S: Store>(store: &mut Standalone<S>, mut work: impl FnMut(&mut Running<'_, '_>)) {
+    let setup =
+        RunSetup { is_fresh: true, entry_bytes_max: ENTRY_BYTES_MAX, date: 0, progress: Arc::default() };
     let ran = store.machine.in_run(&setup, &mut |running| {
         work(running);
         Ok(())

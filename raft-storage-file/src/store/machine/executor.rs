@@ -5,7 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raft_actor::{
     LogIndex, Position, StateMachineError,
-    internal::execution::{Done, Executor, Rehearsed, Rerun, RowSource, RunSetup, RunWork, Undone, Unfit},
+    internal::execution::{
+        Done, Executed, Executor, Rehearsed, Rerun, RowSource, RunSetup, RunWork, Undone, Unfit, Verdict,
+    },
 };
 
 use super::{StoreMachine, version_in};
@@ -38,6 +40,7 @@ impl<S: Store> StoreMachine<S> {
         database.read_in_batch(&mut |write| {
             let mut tables =
                 Transaction::in_run(write, database, Schema(S::TABLES), std::mem::take(overlay))?;
+            tables.date = Some(setup.date);
             capacities.take().into_iter().for_each(|it| tables.view.capacities = it);
             let (rules, entry_bytes_max, build) =
                 (Rules::of::<S>(), setup.entry_bytes_max, self.directory.build);
@@ -104,9 +107,9 @@ impl<S: Store> Executor for StoreMachine<S> {
         &mut self,
         at: Position,
         work: Option<Rerun<'_>>,
-        rows: &[u8],
+        Executed { date, verdict, rows, .. }: Executed<'_>,
     ) -> Result<Option<Rehearsed>, StateMachineError> {
-        let setup = RunSetup { is_fresh: true, entry_bytes_max: usize::MAX, progress: Arc::default() };
+        let setup = RunSetup { is_fresh: true, entry_bytes_max: usize::MAX, date, progress: Arc::default() };
         let mut own: Option<Result<Done, Undone>> = None;
         if let Some(work) = work {
             self.in_run(&setup, &mut |running| {
@@ -114,7 +117,9 @@ impl<S: Store> Executor for StoreMachine<S> {
                 Ok(())
             })?;
         }
-        let rehearsed: Option<Rehearsed> = own.map(|own| self.offline().compare(own, rows)).transpose()?;
+        // The rows of a failed key only postpone it.
+        let results: &[u8] = if verdict == Verdict::Applied { rows } else { &[] };
+        let rehearsed: Option<Rehearsed> = own.map(|own| self.offline().compare(own, results)).transpose()?;
         self.offline().adopt(rows)?;
         Ok(rehearsed)
     }

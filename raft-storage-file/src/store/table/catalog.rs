@@ -1,5 +1,5 @@
-//! The store's own row: the state of each index and of each dropped table, the floor of the sequences, and
-//! the version.
+//! The store's own rows. The catalog has the state of each index and of each dropped table, the floor of the
+//! sequences, and the version.
 //!
 //! Only entries of the log change it, so all replicas agree. Before the switch, a store may have no such row.
 
@@ -10,9 +10,18 @@ use raft_actor::ClusterTime;
 use serde::{Deserialize, Serialize};
 
 use super::Table;
+use crate::store::key::row_key;
 
 /// The digit is the version of the format.
 pub(in crate::store) const CATALOG: Table<(), Catalog> = Table::new("\u{10FFFE}1");
+
+/// Orders the keys of all schedules. Its key has the name of the schedule, the date, and the stored key.
+pub(in crate::store) const DUE_ORDER: Table<(String, u64, Vec<u8>), ()> = Table::new("\u{10FFFE}due1");
+
+/// Returns the beginning of a schedule's rows in [`DUE_ORDER`].
+pub(in crate::store) fn due_prefix(schedule: &str) -> Vec<u8> {
+    row_key(DUE_ORDER.name, schedule)
+}
 
 /// Snapshots contain the names of the fields.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -27,6 +36,9 @@ pub(in crate::store) struct Catalog {
     /// The version that has begun, or 0 until the first tick. Release 0.2.0 must not see the field.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(in crate::store) version: u32,
+    /// How many keys of each schedule have failed at their last attempt.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(in crate::store) failing: BTreeMap<String, u64>,
 }
 
 fn is_zero(version: &u32) -> bool {

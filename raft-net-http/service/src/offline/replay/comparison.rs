@@ -99,7 +99,7 @@ impl Comparison {
         let mut text: String = match (compared, differing, fires) {
             (_, _, 1..) => {
                 let counts: String =
-                    format!("{differing} of {compared} commands and {fires} calls of `fire`");
+                    format!("{differing} of {compared} commands and {fires} due keys or calls of `fire`");
                 return Err(format!("{counts} have other results").into());
             }
             (0, ..) if self.earlier.is_none() => {

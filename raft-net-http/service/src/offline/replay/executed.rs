@@ -7,7 +7,7 @@ use raft_actor::internal::{
 
 use crate::offline::{correction, packing::pack};
 
-/// The key of a line for `fire`, which has neither a command nor an output.
+/// The key of a line for `fire` or a due key, which has neither a command nor an output.
 pub(super) const FIRE: &str = "fire";
 /// Replaces an output that the log lacks.
 pub(super) const GONE: &str = "gone";
@@ -26,7 +26,7 @@ pub(super) fn own_result(rehearsed: &Rehearsed, logged: Executed<'_>) -> Outcome
 
 pub(super) fn result(command: &[u8], entry: Executed<'_>) -> Outcome {
     let name: &str = match entry.verdict {
-        _ if entry.work == Work::Fire => FIRE,
+        Verdict::Applied if entry.work != Work::Request => FIRE,
         Verdict::Failed if entry.output == CONFLICTED => "conflict",
         Verdict::Failed => "failed",
         Verdict::NotRun => return ("refused", pack(&"the leader could not run it")),
