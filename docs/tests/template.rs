@@ -215,12 +215,54 @@ fn an_invalid_setting_is_refused_without_its_secret() {
 }
 
 #[test]
-fn the_deployment_needs_a_plain_name_and_each_origin_a_valid_form() {
-    for (flag, problem) in
-        [("--deployment=${STAGE}", "deployment: write"), ("--origins=app.example.com", "is not an origin")]
-    {
+fn each_origin_and_each_secret_of_the_webhook_needs_a_valid_form() {
+    for (flag, problem) in [
+        ("--webhook-secrets=s3cret", "webhook_secrets: write"),
+        ("--origins=app.example.com", "is not an origin"),
+    ] {
         let mut command = template(&Processes::new(1), "ada=a", "stderr");
         let output = command.args([flag, "--check-config"]).output().unwrap();
-        assert_has(&String::from_utf8([output.stdout, output.stderr].concat()).unwrap(), &[problem]);
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(text.contains(problem) && !text.contains("s3cret"), "{text}");
     }
+}
+
+#[test]
+fn an_operator_skips_the_failing_events_which_delay_no_other() {
+    let receiver = TcpListener::bind("127.0.0.1:0").unwrap();
+    receiver.set_nonblocking(true).unwrap();
+    let nodes = start(&format!("http://{}/", receiver.local_addr().unwrap()));
+    for (seat, response) in [
+        ("A1", "429 Later\r\nretry-after: 3600"),
+        ("A2", "204 No Content"),
+        ("A3", "503 Later\r\nretry-after: 3600"),
+    ] {
+        assert_has(&call(&nodes, &format!("POST /seats/{seat}/hold"), ADA, r#"{"seconds":600}"#), &["201 "]);
+        assert_has(&call(&nodes, &format!("POST /seats/{seat}/ticket"), ADA, ""), &["201 "]);
+        let (mut stream, _) = wait_for(TIMEOUT, "a delivery", || receiver.accept().ok());
+        stream.set_nonblocking(false).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let request = read_until(&mut stream, r#""user":"ada"}"#);
+        assert_has(&request, &[seat, "webhook-id: webhook-", "webhook-timestamp: "]);
+        mock::send(&mut stream, &format!("{response}\r\nconnection: close"), "");
+    }
+    let outbox = |words: &[&str]| raftctl(&nodes.address(1), &[&["outbox"], words].concat());
+    let list = wait_for(TIMEOUT, "two failures", || {
+        outbox(&["list", "webhook", "--failing"]).ok().filter(|it| it.contains("status 503"))
+    });
+    assert!(list.contains("status 429") && !list.contains("A2"), "{list}");
+    let keys = Vec::from_iter(list.lines().skip(1).filter_map(|line| line.split(' ').next()));
+    let skip = [&["skip", "webhook"], &keys[..]].concat();
+    assert_has(&outbox(&skip).unwrap(), &["skipped 2 of 2"]);
+    assert_has(&outbox(&["list", "webhook"]).unwrap(), &["no event waits"]);
+    assert!(outbox(&skip).is_err());
+}
+
+#[test]
+fn a_rest_route_refuses_a_malformed_key_or_cursor() {
+    let (nodes, hold) = (start("stderr"), r#"{"seconds":600}"#);
+    assert_has(&call(&nodes, "POST /seats/A1/hold", &format!("{ADA}idempotency-key: \r\n"), hold), &["400 "]);
+    assert_has(&call(&nodes, "GET /me/seats?after=null", ADA, ""), &["400 ", "cursor"]);
+    assert_eq!(call(&nodes, "GET /me/seats", ADA, ""), r#"200 {"type":"mine","seats":[],"next":null}"#);
+    assert_has(&call(&nodes, "POST /seats/A1/hold", "", hold), &["401 "]);
 }

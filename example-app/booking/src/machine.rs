@@ -141,6 +141,7 @@ impl Store for Rooms {
         output.is_err()
     }
 
+    // ANCHOR: deadlines
     fn next_deadline(tables: &View) -> StoreResult<Option<ClusterTime>> {
         tables.index(BY_DEADLINE)??.keys()?.next().transpose()
     }
@@ -149,6 +150,7 @@ impl Store for Rooms {
         let due = tables.index(BY_DEADLINE)??.range(..=at.time).page(None, EXPIRIES_MAX)?;
         due.rows.iter().try_for_each(|(id, row)| remove(tables, at, *id, row))
     }
+    // ANCHOR_END: deadlines
 }
 
 /// Until all indexes are ready, an earlier release can lead again. Its old tables must then match the rows.

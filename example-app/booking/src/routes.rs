@@ -102,10 +102,8 @@ async fn mine(
 ) -> Result<Json<Page>, Error> {
     let limit = paging.limit.unwrap_or(20);
     require((1..=100).contains(&limit), "`limit` must be 1 to 100")?;
-    // ANCHOR: read
     let after = paging.after.as_deref().map(str::parse).transpose()?;
     let page = raft.read(move |tables| machine::bookings_of(tables, &user, after, limit)).await??;
-    // ANCHOR_END: read
     Ok(Json(page))
 }
 

@@ -43,7 +43,7 @@ pub(crate) enum Answer {
     },
     Mine {
         seats: Vec<String>,
-        /// The value of `after` for the next page, if there is one. Even an empty page can have one.
+        /// The value of `after` for the next page, if there is one.
         #[schemars(with = "Option<String>")]
         next: Option<Cursor>,
     },
@@ -73,11 +73,15 @@ pub(crate) struct UserQuery {
 }
 
 /// Runs before a command enters the log. A rule that depends on the tables belongs in `apply`.
-pub(crate) fn command_of(user: String, command: Command) -> Result<UserCommand, Error> {
-    match &command {
-        Command::Hold { seconds: 3601.., .. } => return Err(invalid("a hold lasts at most an hour")),
-        Command::Hold { seat, .. } | Command::Confirm { seat } => check_name(seat)?,
+pub(crate) fn check(command: &Command) -> Result<(), &'static str> {
+    match command {
+        Command::Hold { seconds: 3601.., .. } => Err("a hold lasts at most an hour"),
+        Command::Hold { seat, .. } | Command::Confirm { seat } => check_name(seat),
     }
+}
+
+pub(crate) fn command_of(user: String, command: Command) -> Result<UserCommand, Error> {
+    check(&command).map_err(invalid)?;
     Ok(UserCommand { user, command })
 }
 
@@ -86,14 +90,14 @@ pub(crate) fn query_of(user: String, query: Query) -> Result<UserQuery, Error> {
         Query::Sales if user != "admin" => {
             return Err(Error::new(ErrorKind::Forbidden, "only admin sees the sales"));
         }
-        Query::Seat { seat } => check_name(seat)?,
+        Query::Seat { seat } => check_name(seat).map_err(invalid)?,
         Query::Sales | Query::Mine { .. } => {}
     }
     Ok(UserQuery { user, query })
 }
 
-fn check_name(seat: &str) -> Result<(), Error> {
-    if (1..=16).contains(&seat.len()) { Ok(()) } else { Err(invalid("the name of a seat has 1 to 16 bytes")) }
+fn check_name(seat: &str) -> Result<(), &'static str> {
+    if (1..=16).contains(&seat.len()) { Ok(()) } else { Err("the name of a seat has 1 to 16 bytes") }
 }
 
 fn invalid(problem: &str) -> Error {

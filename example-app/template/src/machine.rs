@@ -10,8 +10,8 @@ use std::time::Duration;
 use raft_service::{
     ClusterTime, Position,
     store::{
-        self, AnyTable, FeedTable, Index, OutboxTable, Sequence, Store, StoreQueries, StoreResult, Table,
-        Transaction, View,
+        self, AnyTable, FeedTable, Index, OutboxTable, Schedule, Sequence, Store, StoreQueries, StoreResult,
+        Table, Transaction, View,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -22,8 +22,7 @@ use crate::api::{Answer, Command, Event, Output, Query, UserCommand, UserQuery};
 store::tables! {
     const SEATS: Table<String, Seat> = Table::new("seats").correctable();
     const BY_USER: Index<String, Seat, String> = SEATS.index("by_user", |_, seat| seat.user.clone());
-    const BY_DEADLINE: Index<String, Seat, ClusterTime> =
-        SEATS.partial_index("by_deadline", |_, seat| seat.ticket.is_none().then_some(seat.expires));
+    const EXPIRIES: Schedule<String> = Schedule::new("expiries", expire);
     const TOTALS: Table<String, u64> = Table::new("totals").correctable();
     const TICKETS: Sequence = Sequence::new("tickets");
     const EVENTS: FeedTable<Event> = FeedTable::new("events", 10_000);
@@ -31,23 +30,12 @@ store::tables! {
 }
 // ANCHOR_END: tables
 
-/// How many holds one call of `fire` ends. Commands wait for it.
-const EXPIRIES_MAX: usize = 250;
-
 const PAGE_ROWS: usize = 100;
 
 #[derive(PartialEq, Serialize, Deserialize)]
 struct Seat {
     user: String,
-    expires: ClusterTime,
     ticket: Option<u64>,
-}
-
-impl Seat {
-    /// If many holds end together, `fire` has not removed all of them before the next command.
-    fn is_taken(&self, now: ClusterTime) -> bool {
-        self.ticket.is_some() || self.expires > now
-    }
 }
 
 pub(crate) struct App;
@@ -57,12 +45,12 @@ impl Store for App {
     type Output = Output;
     const TABLES: &[&dyn AnyTable] = TABLES;
 
-    /// Once a cluster has data, raise this for a new index, queue or stored field, and for a drop.
+    /// Once a cluster has data, raise this for a new index, queue, schedule or stored field, and for a drop.
     const VERSION: u32 = 1;
 
     fn apply(tables: &mut Transaction, at: Position, request: UserCommand) -> StoreResult<Output> {
         match request.command {
-            Command::Hold { seat, seconds } => hold(tables, at, request.user, seat, seconds),
+            Command::Hold { seat, seconds } => hold(tables, request.user, seat, seconds),
             Command::Confirm { seat } => confirm(tables, at, request.user, seat),
         }
     }
@@ -71,38 +59,30 @@ impl Store for App {
     fn is_refusal(output: &Output) -> bool {
         matches!(output, Output::Taken | Output::NotHeld)
     }
-
-    // ANCHOR: deadlines
-    fn next_deadline(tables: &View) -> StoreResult<Option<ClusterTime>> {
-        tables.index(BY_DEADLINE)??.keys()?.next().transpose()
-    }
-
-    fn fire(tables: &mut Transaction, at: Position) -> StoreResult<()> {
-        let due = tables.index(BY_DEADLINE)??.range(..=at.time).page(None, EXPIRIES_MAX)?;
-        due.rows.iter().try_for_each(|(name, _)| tables.remove(SEATS, name).map(drop))
-    }
-    // ANCHOR_END: deadlines
 }
 
-fn hold(
-    tables: &mut Transaction,
-    at: Position,
-    user: String,
-    name: String,
-    seconds: u64,
-) -> StoreResult<Output> {
-    if tables.get(SEATS, &name)?.is_some_and(|seat| seat.is_taken(at.time)) {
+// ANCHOR: schedule
+fn hold(tables: &mut Transaction, user: String, name: String, seconds: u64) -> StoreResult<Output> {
+    if tables.get(SEATS, &name)?.is_some() {
         return Ok(Output::Taken);
     }
-    let expires = at.time.after(Duration::from_secs(seconds));
-    // `create` would refuse to replace an expired hold.
-    tables.insert(SEATS, &name, &Seat { user, expires, ticket: None })?;
+    tables.create(SEATS, &name, &Seat { user, ticket: None })?;
+    tables.schedule(EXPIRIES, &name, tables.now() + Duration::from_secs(seconds))?;
     Ok(Output::Held)
 }
 
+fn expire(tables: &mut Transaction, _: Position, name: String) -> StoreResult<()> {
+    // An operator may have given the seat a ticket.
+    if tables.get(SEATS, &name)?.is_some_and(|seat| seat.ticket.is_none()) {
+        tables.remove(SEATS, &name)?;
+    }
+    Ok(())
+}
+// ANCHOR_END: schedule
+
 // ANCHOR: confirm
 fn confirm(tables: &mut Transaction, at: Position, user: String, name: String) -> StoreResult<Output> {
-    let Some(seat) = tables.get(SEATS, &name)?.filter(|it| it.user == user && it.is_taken(at.time)) else {
+    let Some(seat) = tables.get(SEATS, &name)?.filter(|it| it.user == user) else {
         return Ok(Output::NotHeld);
     };
     if let Some(ticket) = seat.ticket {
@@ -110,6 +90,7 @@ fn confirm(tables: &mut Transaction, at: Position, user: String, name: String) -
     }
     let (ticket, sold) = (tables.next_id(TICKETS)?, tickets_sold(tables)?);
     tables.insert(SEATS, &name, &Seat { ticket: Some(ticket), ..seat })?;
+    tables.cancel(EXPIRIES, &name)?;
     tables.insert(TOTALS, "tickets", &(sold + 1))?;
     let event = Event::Sold { ticket, seat: name, user };
     tables.publish(EVENTS, at, &event)?;
@@ -126,21 +107,24 @@ impl StoreQueries for App {
     type Query = UserQuery;
     type Answer = Answer;
 
-    fn answer(tables: &View, now: ClusterTime, UserQuery { user, query }: UserQuery) -> StoreResult<Answer> {
-        Ok(match query {
-            Query::Seat { seat } => match tables.get(SEATS, &seat)?.filter(|it| it.is_taken(now)) {
-                Some(seat) if seat.user == user => Answer::Yours { ticket: seat.ticket },
-                Some(_) => Answer::Taken,
-                None => Answer::Free,
-            },
-            // ANCHOR: page
-            Query::Mine { after } => {
-                let page = tables.index(BY_USER)??.prefix(&user).page(after, PAGE_ROWS)?;
-                let rows = page.rows.into_iter().filter(|(_, seat)| seat.is_taken(now));
-                Answer::Mine { seats: rows.map(|(name, _)| name).collect(), next: page.next }
-            }
-            // ANCHOR_END: page
-            Query::Sales => Answer::Sales { tickets: tickets_sold(tables)? },
-        })
+    fn answer(tables: &View, _: ClusterTime, query: UserQuery) -> StoreResult<Answer> {
+        answer(tables, query)
     }
+}
+
+pub(crate) fn answer(tables: &View, UserQuery { user, query }: UserQuery) -> StoreResult<Answer> {
+    Ok(match query {
+        Query::Seat { seat } => match tables.get(SEATS, &seat)? {
+            Some(seat) if seat.user == user => Answer::Yours { ticket: seat.ticket },
+            Some(_) => Answer::Taken,
+            None => Answer::Free,
+        },
+        // ANCHOR: page
+        Query::Mine { after } => {
+            let page = tables.index(BY_USER)??.prefix(&user).page(after, PAGE_ROWS)?;
+            Answer::Mine { seats: page.rows.into_iter().map(|(name, _)| name).collect(), next: page.next }
+        }
+        // ANCHOR_END: page
+        Query::Sales => Answer::Sales { tickets: tickets_sold(tables)? },
+    })
 }

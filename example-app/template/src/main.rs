@@ -3,14 +3,15 @@
 mod api;
 mod login;
 mod machine;
+mod routes;
 mod webhook;
 
 use std::process::ExitCode;
 
 use raft_service::{
-    Caller, EventStream, LastEventId, Login,
+    FeedEvent, Login,
     store::{self, StoreService},
-    tokio, web,
+    tokio,
 };
 
 use crate::{api::Event, machine::App, webhook::Webhook};
@@ -25,21 +26,18 @@ async fn main() -> ExitCode {
     let builder = store::builder::<App>().default_setting("http_workers", "auto");
     let (builder, (login, webhook)) = builder.read_settings(&own, |it| (login::read(it), Webhook::read(it)));
     let raft = builder.start_or_exit().await;
-    raft.deliver_outbox_concurrently("webhook", Webhook::CONCURRENCY, move |event| {
-        webhook.clone().send(event)
+    raft.deliver_outbox_concurrently("webhook", Webhook::CONCURRENCY, move |event: FeedEvent<Event>| {
+        webhook.clone().send(event.idempotency_key(), event.value)
     });
     serve(raft, login).await
 }
 
+/// Beside the REST routes, the client routes take each command and query as it is, for generated clients.
 async fn serve(raft: StoreService<App>, login: Login) -> ExitCode {
     raft.with_login(login)
         .with_write_requests(api::command_of)
         .with_query_requests(api::query_of)
         .with_openapi_for::<api::Command, api::Query>()
-        .serve(|app| _ = app.service(web::resource("/events").get(events)))
+        .serve(routes::add)
         .await
-}
-
-async fn events(raft: StoreService<App>, user: Caller<String>, after: LastEventId) -> EventStream {
-    EventStream::new(raft.follow(after.number()).await, move |event| api::event_for(&user, event.value))
 }

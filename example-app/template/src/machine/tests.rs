@@ -2,12 +2,12 @@
 
 use raft_service::{
     Client, ClusterTime, ConnectOptions, Interface, StateMachine, connect,
-    store::{self, Standalone, StoreQueries},
+    store::{self, Standalone},
     testing::Cluster,
     tokio,
 };
 
-use super::{App, EXPIRIES_MAX, PAGE_ROWS, SEATS};
+use super::{App, PAGE_ROWS, SEATS, answer};
 use crate::{
     api::{Answer, Command, Output, Query, UserCommand, UserQuery},
     login, serve,
@@ -26,7 +26,7 @@ fn apply(store: &mut Standalone<App>, seconds: u64, user: &str, command: Command
 }
 
 fn ask(store: &Standalone<App>, user: &str, query: Query) -> Answer {
-    App::answer(&store.view(), ClusterTime(0), UserQuery { user: user.into(), query }).unwrap()
+    answer(&store.view(), UserQuery { user: user.into(), query }).unwrap()
 }
 
 async fn log_in(
@@ -91,23 +91,17 @@ fn a_user_pages_through_only_their_own_seats() {
 }
 
 #[test]
-fn a_backlog_of_expired_holds_sells_no_seat_twice() {
+fn a_hold_expires_at_its_date_unless_it_is_confirmed() {
     let mut store = Standalone::new();
-    for number in 0..3 * EXPIRIES_MAX {
-        apply(&mut store, 0, "ada", hold(&format!("A{number}"), 1));
-    }
-    for command in [hold("B1", 2), hold("B2", 2), confirm("B2")] {
+    for command in [hold("A1", 2), hold("A2", 2), confirm("A2")] {
         apply(&mut store, 0, "ada", command);
     }
+    assert_eq!(apply(&mut store, 1, "bob", hold("A1", 60)), Output::Taken);
+    assert_eq!(apply(&mut store, 2, "ada", confirm("A1")), Output::NotHeld);
+    assert_eq!(apply(&mut store, 2, "bob", hold("A1", 60)), Output::Held);
 
-    assert_eq!(apply(&mut store, 2, "ada", confirm("B1")), Output::NotHeld);
-    assert!(store.view().get(SEATS, "B1").unwrap().is_some(), "B1 has expired, and waits for `fire`");
-    assert_eq!(apply(&mut store, 2, "bob", hold("B1", 60)), Output::Held);
-    assert_eq!(apply(&mut store, 2, "bob", confirm("B1")), Output::Sold { ticket: 2 });
-    for seat in ["B1", "B2"] {
-        assert_eq!(apply(&mut store, 100, "eve", hold(seat, 60)), Output::Taken);
-    }
-    assert_eq!(store.view().scan(SEATS).keys().unwrap().count(), 2);
+    store.advance_to(ClusterTime(100_000)).unwrap();
+    assert_eq!(Vec::from_iter(store.view().scan(SEATS).keys().unwrap().flatten()), ["A2"]);
 }
 
 #[test]
