@@ -1,15 +1,19 @@
 //! The requests and responses of the metering service, which records what its tenants use.
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 
 /// The subject of the event that ends a measurement of the feed or the outbox.
-pub const LAST_SUBJECT: &str = "the last event";
+pub const LAST_SUBJECT: &str = "the-last-event";
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     Record(Report),
     Erase { tenant: String },
     Panic,
+    /// Schedules these keys in as many seconds. Each adds a row when it is due.
+    Remind { keys: Range<u64>, seconds: u64 },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -19,6 +23,9 @@ pub struct Report {
     pub retention: u64,
     pub queue: Option<Queue>,
     pub events: Vec<Usage>,
+    /// Whether the write also moves the tenant's key in a schedule.
+    #[serde(default)]
+    pub reminds: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -31,7 +38,7 @@ pub enum Queue {
 pub struct Usage {
     pub subject: String,
     pub quantity: u64,
-    /// Only events with a kind enter the indexes.
+    /// Only events with a kind enter the indexes. A subject with spaces enters the index of words.
     pub kind: Option<String>,
 }
 

@@ -27,6 +27,7 @@ pub fn report(tenant: u32, retention: u64, count: u64) -> Report {
         tenant: format!("tenant-{tenant}"),
         retention,
         queue: None,
+        reminds: false,
         events: (0..count).map(event).collect(),
     }
 }
@@ -46,19 +47,22 @@ pub struct Script {
     pub events: u32,
     pub is_indexed: bool,
     pub queue: Option<Queue>,
+    pub has_words: bool,
+    pub reminds: bool,
 }
 
 impl Script {
-    pub const WRITE: Script = Script { events: 1, is_indexed: false, queue: None };
+    pub const WRITE: Script = Script { events: 1, is_indexed: false, queue: None, has_words: false, reminds: false };
     pub const READ: Script = Script { events: 0, ..Script::WRITE };
 
     pub fn lua(self, retention: u64) -> String {
-        let Script { events, is_indexed, queue } = self;
+        let Script { events, is_indexed, queue, has_words, reminds } = self;
         let tenants = if is_indexed { PLAIN_TENANTS.end..TENANTS } else { PLAIN_TENANTS };
         let (first, last, queue) = (tenants.start, tenants.end - 1, serde_json::json!(queue));
         format!(
             "local customers, first, last, retention = {CUSTOMERS}, {first}, {last}, {retention}
-            local events, is_indexed, queue = {events}, {is_indexed}, '{queue}'\n{}",
+            local events, is_indexed, queue = {events}, {is_indexed}, '{queue}'
+            local has_words, reminds = {has_words}, '{reminds}'\n{}",
             include_str!("reports.lua")
         )
     }

@@ -1,9 +1,11 @@
 //! The tables of the metering service.
 
+use std::time::Duration;
+
 use raft_service::{
     ClusterTime, Position,
     store::{
-        self, AnyTable, FeedTable, Index, OutboxTable, Store, StoreQueries, StoreResult, Table, Transaction,
+        self, AnyTable, FeedTable, Index, OutboxTable, Schedule, Store, StoreQueries, StoreResult, Table, Transaction,
         View,
     },
 };
@@ -20,6 +22,12 @@ store::tables! {
         EVENTS.partial_index("kinds", |(tenant, _), row| Some((tenant.clone(), row.kind.clone()?)));
     const BY_SUBJECT: Index<Key, Usage, String> =
         EVENTS.partial_index("subjects", |_, row| row.kind.is_some().then(|| row.subject.clone()));
+    const BY_WORD: Index<Key, Usage, String> = EVENTS.multi_index("words", |_, row| {
+        row.subject.split(' ').skip(1).map(str::to_owned).collect()
+    });
+    const REMINDERS: Schedule<u64> = Schedule::new("reminders", |tables, _, key| tables.insert(REMINDED, &key, &()));
+    const REMINDED: Table<u64, ()> = Table::new("reminded");
+    const IDLE: Schedule<String> = Schedule::new("idle", |_, _, _| Ok(()));
     const LIVE: FeedTable<Usage> = FeedTable::new("live", 100_000);
     const BILLING: OutboxTable<Usage> = OutboxTable::named("billing", 100_000);
 }
@@ -37,6 +45,11 @@ impl Store for Metering {
         match command {
             Command::Record(report) => record(tables, at, report),
             Command::Erase { tenant } => erase(tables, tenant),
+            Command::Remind { mut keys, seconds } => {
+                let date = tables.now() + Duration::from_secs(seconds);
+                keys.try_for_each(|key| tables.schedule(REMINDERS, &key, date))?;
+                Ok(Account { tenant: String::new(), events: 0, quantity: 0 })
+            }
             Command::Panic => panic!("the benchmark needs a command that fails"),
         }
     }
@@ -61,7 +74,10 @@ impl StoreQueries for Metering {
 }
 
 fn record(tables: &mut Transaction, at: Position, report: Report) -> StoreResult<Output> {
-    let Report { tenant, retention, queue, events } = report;
+    let Report { tenant, retention, queue, events, reminds } = report;
+    if reminds {
+        tables.schedule(IDLE, &tenant, tables.now() + Duration::from_secs(86_400))?;
+    }
     let account = tables.get(ACCOUNTS, &tenant)?;
     let mut account = account.unwrap_or_else(|| Account { tenant: tenant.clone(), events: 0, quantity: 0 });
     match (queue, events.last()) {

@@ -2,10 +2,11 @@
 
 use std::{
     io::{BufRead, BufReader},
+    ops::Range,
     time::{Duration, Instant},
 };
 
-use raft_service::tokio::task;
+use raft_service::tokio::{task, time};
 
 use crate::{
     Result,
@@ -20,6 +21,10 @@ use crate::{
 
 const IN_FLIGHT: u32 = 64;
 const FEED_READERS: usize = 4;
+const WAITING_KEYS: u64 = 1_000_000;
+const DUE_KEYS: u64 = 100_000;
+/// How many keys one command schedules.
+const REMINDED_KEYS: usize = 5000;
 
 pub const PLAIN_WRITES: &str = "axum: writes per second";
 pub const PLAIN_READS: &str = "axum: reads per second";
@@ -56,8 +61,38 @@ impl Rates<'_> {
         self.restart("axum")?;
         figures.extend(self.through_wrk("axum, TLS", self.cluster.leader()?, plain)?);
         figures.extend(self.through_client("Rust client, TLS").await?);
+        figures.extend(self.words_and_schedules().await?);
         figures.push(("Failed requests".into(), self.failures as f64));
         Ok(figures)
+    }
+
+    /// These rows stay in the tables, so they come last, and use TLS.
+    async fn words_and_schedules(&mut self) -> Result<Figures> {
+        let (leader, mut figures) = (self.cluster.leader()?, Figures::new());
+        let label = |name: &str| format!("axum, TLS, {name}: writes per second");
+        figures.push((label("a moved key"), self.rate(leader, IN_FLIGHT, Script { reminds: true, ..Script::WRITE })?));
+        self.remind(0..WAITING_KEYS, 86_400).await?;
+        figures.push((label("a million waiting keys"), self.rate(leader, IN_FLIGHT, Script::WRITE)?));
+        // The measurement must begin before the date, and outlast the keys.
+        let (began, delay) = (Instant::now(), 10);
+        for first in (0..DUE_KEYS).step_by(REMINDED_KEYS) {
+            self.remind(first..first + REMINDED_KEYS as u64, delay - began.elapsed().as_secs().min(delay)).await?;
+        }
+        time::sleep_until((began + Duration::from_secs(delay)).into()).await;
+        let outcome = wrk::run_on(IN_FLIGHT, &self.cluster.url(leader), &Script::WRITE.lua(self.retention), 5)?;
+        self.failures += outcome.failures;
+        figures.push((label("100,000 due keys"), outcome.per_second));
+        figures.push(("axum, TLS, 100,000 due keys: p99, ms".into(), outcome.p99_ms));
+        figures.push((label("five words"), self.rate(leader, IN_FLIGHT, Script { has_words: true, ..Script::WRITE })?));
+        Ok(figures)
+    }
+
+    async fn remind(&self, keys: Range<u64>, seconds: u64) -> Result {
+        let client = self.cluster.log_in().await?;
+        for first in keys.step_by(REMINDED_KEYS) {
+            client.write(Command::Remind { keys: first..first + REMINDED_KEYS as u64, seconds }).await?;
+        }
+        Ok(())
     }
 
     /// Also warms the caches.
