@@ -7,6 +7,7 @@ mod dates;
 mod feed;
 mod frameworks;
 mod reads;
+mod recipes;
 mod reminders;
 mod retries;
 mod simulator;
