@@ -179,11 +179,12 @@ fn resume(archiver: &Archiver, status: &Status, history: &History) -> Writer {
     writer
 }
 
-/// Returns the earliest saved time at which the log had an entry.
+/// Returns the earliest time in the first file that dates an entry. A replay of that time reads this file,
+/// but not a later one in which a slow clock has given the entry an earlier time.
 async fn first_time(files: &Files, history: &History, index: LogIndex) -> io::Result<Option<u64>> {
     let later =
         Vec::from_iter(history.files.iter().copied().filter(|it| it.last >= index).take(DATING_FILES));
     let heads = files.read_all("reading the times", &later, read_head).await?.into_iter();
-    let marks = heads.filter_map(|(_, head)| head.readable()).flat_map(|(head, _)| head.marks);
-    Ok(marks.filter(|mark| mark.index >= index).min().map(|mark| mark.from_ms))
+    let mut marks = heads.filter_map(|(_, head)| head.readable()).flat_map(|(head, _)| head.marks);
+    Ok(marks.find(|mark| mark.index >= index).map(|mark| mark.from_ms))
 }
