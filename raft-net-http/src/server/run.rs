@@ -27,6 +27,9 @@ use crate::{Endpoint, LogWriter};
 /// How long the threads of the HTTP servers get to end, after their own timeout for open requests.
 const THREADS_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// How long a signal waits for servers that are starting.
+const START_GRACE: Duration = Duration::from_secs(1);
+
 /// How long the servers get to stop accepting. actix does not confirm it.
 const PAUSE_DELAY: Duration = Duration::from_millis(20);
 
@@ -83,11 +86,11 @@ pub(super) async fn run_started(node: &impl Served, start: Starting) -> ExitCode
 }
 
 /// Starts the servers, and runs them until the node stops. A signal also ends the wait for an address.
-async fn serve(node: &impl Served, start: Starting) -> Result<ExitCode, ListenError> {
+async fn serve(node: &impl Served, mut start: Starting) -> Result<ExitCode, ListenError> {
     let mut signals: StopSignals = StopSignals::new().map_err(ListenError::Signals)?;
     let mut servers: Option<Servers> = None;
     let serving = async {
-        let started = servers.insert(start.await?);
+        let started = servers.insert(start.as_mut().await?);
         let notifying = async {
             if started.notifies_systemd {
                 notify_after_replay(node.served_nodes()).await;
@@ -124,6 +127,10 @@ async fn serve(node: &impl Served, start: Starting) -> Result<ExitCode, ListenEr
             // The program may have more to do, or may run other nodes.
             may_exit = false;
         }
+    }
+    // The servers accept requests just before their start ends, and those need the drain too.
+    if has_signal && servers.is_none() {
+        servers = timeout(START_GRACE, start).await.ok().and_then(Result::ok);
     }
     // Standard input often ends after the first signal. So from now on, wait only for another signal.
     signals.parent = None;
