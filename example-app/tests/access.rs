@@ -26,6 +26,7 @@ fn needed(route: &str) -> Role {
         "/raft/v1/outboxes/events",
         "/raft/v1/outboxes/skip",
         "/raft/v1/tables/rows",
+        "/raft/v1/tables/check",
         "/raft/v1/tables/correct",
         "/raft/v1/compare",
         "/raft/v1/shards",
@@ -41,6 +42,7 @@ fn needed(route: &str) -> Role {
     match route.split_once(' ').expect("the route has a method") {
         ("GET", "/livez" | "/readyz" | "/raft/") => Role::Nobody,
         ("GET", "/raft/v1/backup" | "/raft/v1/backup/error" | "/raft/v1/backup/skipped") => Role::Operator,
+        ("GET", "/raft/v1/tables/export") => Role::Operator,
         ("GET", path) if path.starts_with("/raft/") || ["/metrics", "/health"].contains(&path) => {
             Role::Viewer
         }

@@ -168,6 +168,12 @@ impl Events {
         (Events { queue, node, shutdown, runtime, ended: false }, subscriber)
     }
 
+    /// Reads the clock that the events use. This is public only for `raft-actor-admin`.
+    #[doc(hidden)]
+    pub fn now(&self) -> Time {
+        self.runtime.now()
+    }
+
     /// Waits for the next event. Returns `None` after the last event. If you cancel the wait, no event is
     /// lost.
     pub async fn next(&mut self) -> Option<Event> {

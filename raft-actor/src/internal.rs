@@ -32,7 +32,7 @@ pub use crate::{
         named_outbox::outbox_name,
         records::{KeyRecords, POSITION, position_in},
         result::{add_changed_row, is_first_application},
-        tables::{ApplyCorrection, Corrected, Correction, TableInfo, TableState},
+        tables::{ApplyCorrection, Corrected, CorrectedRow, Correction, TableInfo, TableState},
     },
     status::{problems::*, release::*},
 };

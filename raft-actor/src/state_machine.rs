@@ -64,7 +64,7 @@ pub use records::{RecordChange, Records};
 #[doc(hidden)]
 pub use serde_machine::Codec;
 pub use serde_machine::SerdeMachine;
-pub(crate) use tables::{ApplyCorrection, Corrected, Correction, TableInfo};
+pub(crate) use tables::{ApplyCorrection, Corrected, CorrectedRow, Correction, TableInfo};
 
 /// Where an entry is in the log. It is the same on every node, so the result of a command may depend on it.
 /// [`ClusterTime`] has an example.

@@ -260,7 +260,8 @@ fn a_retry_after_delays_only_its_own_event() {
         let (node, (sent, received)) = (cluster.node(cluster.leader().await), std::sync::mpsc::channel());
         node.deliver_outbox_concurrently("hooks", 2, move |event: FeedEvent<u32>| {
             sent.send(event.value).unwrap();
-            async move { if event.value == 0 { Err(RetryAfter::new(100 * SECOND, "429").into()) } else { Ok(()) } }
+            let refusal = RetryAfter::new(100 * SECOND, "429");
+            async move { if event.value == 0 { Err(refusal.into()) } else { Ok(()) } }
         });
         for (events, seconds, expected) in [(0..1, 1, vec![0]), (1..4, 98, vec![1, 2, 3]), (0..0, 2, vec![0])]
         {

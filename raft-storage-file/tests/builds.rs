@@ -168,8 +168,8 @@ fn an_undecodable_row_fails_only_its_requests_and_a_correction_replaces_it_with_
 
         let user = |mail: &str, fee: u32| User { mail: mail.to_owned(), fee };
         for (id, old, new, result) in [
-            (1, user("ada", 1001), None, Corrected::Changed),
-            (1, user("ada", 1000), Some(user("eve", 1)), Corrected::Duplicate),
+            (1, user("ada", 1001), None, Corrected::Changed(0)),
+            (1, user("ada", 1000), Some(user("eve", 1)), Corrected::Duplicate(0)),
             (1, user("ada", 1000), Some(user("lovelace", 1)), Corrected::Done),
             (2, user("bob", 1000), None, Corrected::Done),
         ] {

@@ -84,6 +84,7 @@ fn dump_describes_executed_entries() {
         ),
         // Malformed rows stay hexadecimal.
         (executed(Work::Fire, Verdict::Applied, &[], &[], &[9]), "06010103000000000"),
+        (executed(Work::DueKey, Verdict::Applied, &[], &[], &[9]), "06010105000000000"),
     ];
     let payloads = cases.iter().map(|(payload, _)| payload.clone());
     let node = node([Payload::Membership(members(true))].into_iter().chain(payloads), None);

@@ -56,7 +56,8 @@ async fn a_backup_an_export_a_conversion_and_the_archive_keep_the_conflicts() {
     let (root, export) = (unpack(&files), str::from_utf8(&files["/export.jsonl"]).unwrap());
     let path = |name: &str| root.path().join(name).display().to_string();
     assert!(export.contains(r#""format":5"#) && export.contains(r#""conflict":true"#), "{export}");
-    assert_eq!(offline::<true>(&["export", &path("backup")]), export);
+    let again: String = offline::<true>(&["export", &path("backup")]);
+    assert!(again.lines().filter(|line| !line.starts_with(r#"{"columns""#)).eq(export.lines()), "{again}");
     offline::<true>(&["import", &path("export.jsonl"), "--out", &path("imported")]);
     let (old, conversion) = Conversion::from_store::<Desks<true>>(path("backup")).unwrap();
     let copy = |tables: &mut store::Transaction, _| {

@@ -229,11 +229,8 @@ impl Applier {
                         machine.batches.push_back(Committed { entries, received: 0, is_awaited });
                     }
                     if !waiters.is_empty() {
-                        for EntryWaiter { id, waiter, .. } in &mut waiters {
-                            if let Some(allowance) = waiter.allowance.take() {
-                                machine.allowances.push_back((id.index, allowance));
-                            }
-                        }
+                        let take = |it: &mut EntryWaiter| Some((it.id.index, it.waiter.allowance.take()?));
+                        machine.allowances.extend(waiters.iter_mut().filter_map(take));
                         self.watchdog.waiters.push(waiters);
                     }
                 }

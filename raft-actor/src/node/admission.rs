@@ -124,7 +124,9 @@ impl Shared {
             self.machine_type.encoding.rejection(reason)
         })?;
         let (bytes, bytes_max) = (command.len() as u64, config.command_bytes_max);
-        if bytes > bytes_max {
+        // A correction has both the old and the new value of a row that a command has written.
+        let is_correction = || (self.machine_type.is_correction)(&command) && bytes / 3 < bytes_max;
+        if bytes > bytes_max && !is_correction() {
             return Err(WriteError::TooLarge { bytes, bytes_max });
         }
         let permit = write_permits.try_acquire(bytes).ok_or(WriteError::Overloaded)?;

@@ -85,7 +85,9 @@ fn record(table: &mut SessionTable, at: Position, head: &SessionCommand<()>, out
         Retries::Session(write) => table.executed(at, write, output, budget),
         Retries::Key(key) => table.keys.executed(at.time, key.key(), output, budget),
         Retries::Unrecognized => {
-            head.correction().filter(|_| output == [Corrected::Done as u8]).inspect(|it| it.log(at.id.index));
+            head.correction()
+                .filter(|_| output == [Corrected::Done.parts().0])
+                .inspect(|it| it.log(at.id.index));
         }
     }
 }

@@ -129,7 +129,7 @@ pub(crate) enum BuiltIn<C> {
     Forget(KeyUse, ClusterTime),
     /// Records that an outbox has delivered its events up to this number, and some later ones.
     Acknowledge { outbox: String, number: u64, singles: Vec<u64> },
-    /// Changes a row of the store for an operator.
+    /// Changes rows of the store for an operator.
     Correct(Box<Correction>),
 }
 

@@ -192,7 +192,7 @@ impl Execution<'_, '_> {
         let entry = Executed { erases, request, rows: &rows, ..self.entry(Work::Request) };
         if !is_command {
             let corrected: Option<Corrected> = output.downcast_ref().copied();
-            self.push(Executed { output: corrected.map(|it| it as u8).as_slice(), ..entry });
+            self.push(Executed { output: corrected.map(|it| it.parts().0).as_slice(), ..entry });
             return (self.keep)(id, Ok(corrected.map_or(Answer::Acknowledged, Answer::Corrected)));
         }
         let is_logged: bool =

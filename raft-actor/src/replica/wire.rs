@@ -13,7 +13,7 @@ use super::{
     outcome::Outcome,
 };
 use crate::{
-    state_machine::{Corrected, Correction, StateMachineError},
+    state_machine::{Corrected, CorrectedRow, Correction, StateMachineError},
     types::ClusterTime,
 };
 
@@ -31,13 +31,18 @@ enum Logged<'a> {
     SecondWrite(KeyUse),
     SecondClaim(KeyUse),
     Forget(KeyUse, ClusterTime),
-    Correct(Cow<'a, Correction>),
-    /// Only an executed entry has it.
+    Correct(u32, &'a str, Cow<'a, CorrectedRow>),
+    /// Only an executed entry has this variant and the next one.
     AcknowledgeSingles(&'a str, u64, Cow<'a, [u64]>),
+    CorrectSeveral(Cow<'a, Correction>),
 }
 
-/// The number of the variant [`Logged::Correct`].
+/// The numbers of the variants [`Logged::Correct`] and [`Logged::CorrectSeveral`].
 const CORRECT: u8 = 7;
+const CORRECT_SEVERAL: u8 = 9;
+
+/// The number of a [`Corrected`] is its kind, plus this for each row before its cause.
+const RESULTS_PER_ROW: u64 = 8;
 
 #[inline]
 pub(crate) fn is_built_in(bytes: &[u8]) -> bool {
@@ -46,13 +51,14 @@ pub(crate) fn is_built_in(bytes: &[u8]) -> bool {
 
 #[inline]
 pub(crate) fn is_correction(bytes: &[u8]) -> bool {
-    bytes.starts_with(&[TAG, CORRECT])
+    matches!(bytes, [TAG, CORRECT | CORRECT_SEVERAL, ..])
 }
 
 impl Correction {
     /// Returns `None` for any other command of the log.
     pub fn of_command(bytes: &[u8]) -> Option<Correction> {
-        crate::stored::decode_exact(bytes.strip_prefix(&[TAG, CORRECT])?)
+        let (head, _) = is_correction(bytes).then(|| SessionCommand::take_head(bytes))?.ok()?;
+        head.correction().cloned()
     }
 }
 
@@ -100,7 +106,11 @@ impl SessionCommand<()> {
             Logged::AcknowledgeSingles(outbox, number, singles) => {
                 BuiltIn::acknowledging(outbox, number, &singles)
             }
-            Logged::Correct(correction) => BuiltIn::Correct(Box::new(correction.into_owned())),
+            Logged::Correct(version, caller, row) => {
+                let (caller, rows) = (caller.to_owned(), vec![row.into_owned()]);
+                BuiltIn::Correct(Box::new(Correction { version, caller, rows }))
+            }
+            Logged::CorrectSeveral(correction) => BuiltIn::Correct(Box::new(correction.into_owned())),
         });
         if head.command().is_none() && !rest.is_empty() {
             return Err(format!("the command has {} unexpected bytes", rest.len()).into());
@@ -122,7 +132,10 @@ impl BuiltIn<()> {
                 true => Logged::Acknowledge(outbox, number),
                 false => Logged::AcknowledgeSingles(outbox, number, singles.into()),
             },
-            BuiltIn::Correct(ref correction) => Logged::Correct(Cow::Borrowed(correction)),
+            BuiltIn::Correct(ref correction) => match &correction.rows[..] {
+                [row] => Logged::Correct(correction.version, &correction.caller, Cow::Borrowed(row)),
+                _ => Logged::CorrectSeveral(Cow::Borrowed(correction)),
+            },
         }
     }
 
@@ -142,15 +155,28 @@ impl BuiltIn<()> {
 }
 
 impl Corrected {
+    /// Returns the number of the variant, which is the output in an executed entry, and the row.
+    pub(super) fn parts(self) -> (u8, usize) {
+        match self {
+            Corrected::Done => (0, 0),
+            Corrected::Changed(row) => (1, row),
+            Corrected::Duplicate(row) => (2, row),
+            Corrected::Dropped(row) => (3, row),
+            Corrected::TooLarge => (4, 0),
+        }
+    }
+
     pub(super) fn into_reply<O>(self) -> SessionOutput<O> {
-        SessionOutput::Opened(SessionId(self as u64))
+        let (kind, row) = self.parts();
+        SessionOutput::Opened(SessionId(u64::from(kind) + RESULTS_PER_ROW * row as u64))
     }
 
     /// Returns `None` for a reply that this build does not know.
     pub fn of_reply<O>(reply: &SessionOutput<O>) -> Option<Corrected> {
         let SessionOutput::Opened(SessionId(number)) = *reply else { return None };
-        let all = [Corrected::Done, Corrected::Changed, Corrected::Duplicate, Corrected::Dropped];
-        all.into_iter().find(|it| *it as u64 == number)
+        let (kind, row) = ((number % RESULTS_PER_ROW) as u8, (number / RESULTS_PER_ROW) as usize);
+        let of_rows = [Corrected::Changed, Corrected::Duplicate, Corrected::Dropped].map(|it| it(row));
+        of_rows.into_iter().chain([Corrected::Done, Corrected::TooLarge]).find(|it| it.parts() == (kind, row))
     }
 }
 
@@ -175,5 +201,16 @@ impl<O> Outcome<O> {
             SessionOutput::Opened(SessionId(millis)) => Outcome::Wait(Duration::from_millis(millis)),
             SessionOutput::Resumed(SessionId(time)) => Outcome::Expires(ClusterTime(time)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::BuiltIn;
+
+    #[test]
+    fn an_acknowledgement_keeps_its_bytes() {
+        assert_eq!(BuiltIn::acknowledgement("m", 2, &[]), &b"\x04\x02\x01m\x02"[..]);
+        assert_eq!(BuiltIn::acknowledgement("m", 2, &[5, 7]), &b"\x04\x08\x01m\x02\x02\x05\x07"[..]);
     }
 }

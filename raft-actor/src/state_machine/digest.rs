@@ -11,7 +11,7 @@ use crc_fast::CrcAlgorithm;
 use serde::Serialize;
 
 use self::hasher::hash_of;
-pub(super) use self::hasher::{hash_of_bytes, mix};
+pub(super) use self::hasher::{has_hash_order, hash_of_bytes, mix};
 pub use self::request::{request_fingerprint, request_hash};
 pub(crate) use self::{
     executable::executable_id,

@@ -95,6 +95,9 @@ pub trait Executor {
     /// Fails unless a node with this build could serve the whole state. Only for the end of a replay.
     fn check_build(&mut self) -> Result<(), StateMachineError>;
 
+    /// Returns the value of a row, by the key that [`ChangedRows`] has.
+    fn stored_row(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, StateMachineError>;
+
     /// Begins the version of this build at once, with all its indexes.
     fn begin_rehearsal(&mut self) -> Result<(), StateMachineError>;
 

@@ -247,7 +247,8 @@ impl<'a> FeedView<'a> {
         }
     }
 
-    /// Sets the number of undelivered events. This and the next two methods are public only for `raft-service`.
+    /// Sets the number of undelivered events. This and the next two methods are public only for
+    /// `raft-service`.
     #[doc(hidden)]
     pub fn with_backlog(self, waiting: u64, capacity: u64) -> FeedView<'a> {
         FeedView { waiting, capacity, ..self }

@@ -2,6 +2,8 @@
 
 #![allow(missing_docs, reason = "the module is no part of the stable API")]
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +20,9 @@ pub struct TableInfo {
     pub table: Option<String>,
     /// The type of each part of the key. That of an index ends with the key of its table.
     pub key: Vec<String>,
+    /// The names that the program gives to those parts, if it does.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub key_names: Vec<String>,
     pub is_correctable: bool,
     #[serde(flatten)]
     pub state: TableState,
@@ -45,14 +50,20 @@ pub enum TableState {
     Dropped,
 }
 
-/// An operator's change of one row. Without either value, it rebuilds the index in `table`. The log contains
-/// these fields, in this order.
+/// An operator's change of one row, or of several rows in one transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Correction {
     /// The version of the build that has encoded the values.
     pub version: u32,
     /// The fingerprint of the operator's certificate or token.
     pub caller: String,
+    /// Before the switch, there is exactly one.
+    pub rows: Vec<CorrectedRow>,
+}
+
+/// Without either value, this rebuilds the index in `table`. The log contains these fields, in this order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CorrectedRow {
     pub table: String,
     /// MessagePack, as in an export.
     pub key: Bytes,
@@ -62,29 +73,47 @@ pub struct Correction {
     pub new: Option<Bytes>,
 }
 
-/// The result of a [`Correction`]. Only `Done` has changed anything. Replies contain the numbers.
+/// The result of a [`Correction`], with the position of the row that is its cause. Only `Done` has changed
+/// anything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Corrected {
-    Done = 0,
+    Done,
     /// The row does not have the old value.
-    Changed = 1,
+    Changed(usize),
     /// Another row has the same key in a unique index.
-    Duplicate = 2,
+    Duplicate(usize),
     /// The table was dropped.
-    Dropped = 3,
+    Dropped(usize),
+    /// Several rows and their index entries do not fit into one entry of the log.
+    TooLarge,
 }
 
 /// Applies a correction. An error fails its entry, like that of a command.
 pub type ApplyCorrection<'a> = &'a mut dyn FnMut(&Correction) -> Result<Corrected, StateMachineError>;
 
-impl Correction {
+impl CorrectedRow {
     pub fn is_reindex(&self) -> bool {
         self.old.is_none() && self.new.is_none()
     }
+}
 
+impl Correction {
     /// Keys and values are the data of users, so they stay out of the node's log.
     pub fn log(&self, index: LogIndex) {
-        let action: &str = if self.is_reindex() { "rebuilds an index" } else { "has corrected a row" };
-        tracing::warn!(%index, table = self.table, caller = self.caller, "an operator {action}");
+        for (table, count) in self.counts() {
+            let action: &str = match count {
+                _ if self.rows[0].is_reindex() => "rebuilds an index",
+                1 => "has corrected a row",
+                _ => &format!("has corrected {count} rows"),
+            };
+            tracing::warn!(%index, table, caller = self.caller, "an operator {action}");
+        }
+    }
+
+    /// Returns the number of rows in each table.
+    pub fn counts(&self) -> BTreeMap<&str, usize> {
+        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+        self.rows.iter().for_each(|row| *counts.entry(&row.table).or_default() += 1);
+        counts
     }
 }

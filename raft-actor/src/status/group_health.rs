@@ -151,6 +151,7 @@ impl GroupHealth {
         let follower = statuses.filter(would_campaign).max_by_key(|it| (it.term, it.leader))?;
         follower.leader.filter(|leader| {
             self.leader.is_none()
+                && follower.role == Role::Follower
                 && self.problems.get(leader) == Some(&Cause::Silent)
                 && !follower.unreachable.contains(leader)
                 && follower.election_in.is_some_and(|time| !time.is_zero())

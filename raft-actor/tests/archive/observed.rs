@@ -35,6 +35,10 @@ impl<const BUILD: u8> Executor for Observed<BUILD> {
         self.0.check_build()
     }
 
+    fn stored_row(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, StateMachineError> {
+        self.0.stored_row(key)
+    }
+
     fn begin_rehearsal(&mut self) -> Result<(), StateMachineError> {
         self.0.begin_rehearsal()
     }

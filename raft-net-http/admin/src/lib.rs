@@ -19,6 +19,7 @@ use std::sync::{Arc, Once};
 
 use actix_web::{Route, rt, web};
 use raft_actor::{groups::Groups, node::Node, state_machine::BatchStateMachine, status::Alarm};
+use raft_actor_protocol::internal::tables::EXPORT_TYPE;
 use raft_net_http::{
     Endpoint, Nodes, RequestGuard,
     internal::{get_or_head, head_of_stream},
@@ -169,6 +170,10 @@ impl Admin {
                 .service(for_operators("/raft/v1/outboxes/skip", web::post().to(outboxes::skip)))
                 .service(guarded("/raft/v1/tables", get_or_head().to(tables::list)))
                 .service(for_operators("/raft/v1/tables/rows", web::post().to(tables::rows)))
+                .service(
+                    for_operators("/raft/v1/tables/export", head_of_stream(EXPORT_TYPE)).get(tables::export),
+                )
+                .service(for_operators("/raft/v1/tables/check", web::post().to(tables::check)))
                 .service(for_operators("/raft/v1/tables/correct", web::post().to(tables::correct)))
                 .service(guarded("/metrics", get_or_head().to(metrics::metrics)))
                 .service(events.get(events::listen))

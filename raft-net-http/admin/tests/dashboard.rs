@@ -104,3 +104,43 @@ fn a_menu_selects_the_group_that_the_page_shows() {
     assert_eq!(browser.run("return location.search"), "?group=2");
     browser.assert_clean();
 }
+
+#[test]
+#[ignore = "needs Chromium and chromedriver"]
+fn a_dialog_offers_no_cancel_for_a_change_that_is_on_its_way() {
+    let (browser, mut nodes) = (Browser::start(), Nodes::start(1, 0));
+    browser.open(&nodes.address(1));
+    browser.wait_for_headline("Node 1 leads.");
+    browser.run(
+        "const real = fetch; fetch = (...all) => new Promise(it => { window.go = it; })
+        .then(() => real(...all))",
+    );
+    browser.click("#snapshots");
+    assert_eq!(browser.text("#no"), "Cancel");
+    browser.click("#yes");
+    browser.wait_for_part("#progress", "Closing this dialog does not stop the change.");
+    assert_eq!(browser.text("#no"), "Close");
+    browser.click("#no");
+
+    // The late response belongs to another question.
+    browser.click("#add");
+    browser.run("go()");
+    browser.wait_for_part("#story", "took a snapshot");
+    assert_eq!((browser.run("return ask.open"), browser.text("#no")), (json!(true), "Cancel".to_owned()));
+    nodes.stop(1);
+    browser.wait_for_text("#yes:disabled", "Add");
+}
+
+#[test]
+#[ignore = "needs Chromium and chromedriver"]
+fn the_story_lists_each_won_term() {
+    let (browser, nodes) = (Browser::start(), Nodes::start(3, 0));
+    browser.open(&nodes.address(1));
+    browser.wait_for_part("h1", "The cluster can lose one node.");
+    let operator = raft_actor_client::Operator::new([nodes.address(1)], std::time::Duration::from_secs(30));
+    for _ in 0..3 {
+        let leader = operator.move_leader(None).unwrap().unwrap();
+        let term = operator.cluster().unwrap().nodes[&leader].status.as_ref().unwrap().term;
+        browser.wait_for_part("#story", &format!("Node {leader} won term {term}"));
+    }
+}

@@ -60,6 +60,8 @@ fn run_command(command: &str, flags: &ArgMatches, out: &mut dyn Write) -> Result
             clap_complete::generate(shell, &mut command_line(), "raftctl", &mut script);
             return Ok(out.write_all(&script)?);
         }
+        #[cfg(feature = "sql")]
+        "sql" => return crate::sql::run(|| operator(flags, TIMEOUT), flags, json, out),
         "backup" => return backup::run(|| operator(flags, TIMEOUT), flags, json, out),
         _ => {}
     }
@@ -160,6 +162,10 @@ pub fn command_line() -> Command {
         .subcommand(skip::command())
         .subcommand(outbox::command())
         .subcommand(rows::command())
+        .subcommands([
+            #[cfg(feature = "sql")]
+            crate::sql::command(),
+        ] as [Command; _])
         .subcommand(backup::command())
         .subcommands(application::commands())
         .subcommand(certs::command())

@@ -11,6 +11,7 @@ mod dev;
 mod flags;
 mod groups;
 mod init;
+mod input;
 #[doc(hidden)]
 pub mod internal;
 mod leader;
@@ -27,6 +28,8 @@ mod rows;
 mod shards;
 mod skip;
 mod snapshot;
+#[cfg(feature = "sql")]
+mod sql;
 mod status;
 mod table;
 mod terminal;

@@ -67,7 +67,8 @@ fn skip_all(
     skipped.iter().for_each(|key| _ = left.remove(key));
     let Some(first) = left.first() else { return Ok(()) };
     let message: String = format!(
-        "the other events, such as {first:.80?}, do not fail, or are gone; see `raftctl outbox list --failing`"
+        "the other events, such as {first:.80?}, do not fail, or are gone; see `raftctl outbox list \
+         --failing`"
     );
     Err(Failure::Incomplete { message, is_unknown: false })
 }

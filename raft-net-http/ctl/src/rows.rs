@@ -1,26 +1,22 @@
 //! The command `table`.
 
-mod aligned;
+pub(crate) mod aligned;
+mod bulk;
 
 use std::{
-    fs,
-    io::{self, IsTerminal, Read, Write},
+    io::{self, IsTerminal, Write},
     path::PathBuf,
 };
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use raft_actor_client::{
     Operator,
-    internal::{
-        decode_text,
-        tables::{PAGE_ROWS_MAX, RowChange, RowsRequest},
-    },
+    internal::tables::{PAGE_ROWS_MAX, RowChange, RowsRequest},
 };
-use serde::de::IgnoredAny;
 
 use crate::{
     Failure,
-    flags::{integer, path},
+    flags::{integer, path, switch},
     status::print_json,
 };
 
@@ -32,6 +28,7 @@ pub(crate) fn command() -> Command {
         Arg::new("limit").long("limit").value_name("ROWS").value_parser(integer::<usize>(1..=u64::MAX));
     let limit = limit.help("Stop after this many rows");
     let file = |help: &'static str| Arg::new("file").required(true).value_parser(path()).help(help);
+    let dry_run = || switch("dry-run", "Check all lines against their rows, and change nothing");
     let field = Arg::new("field").long("field").value_name("NAME=VALUE").action(ArgAction::Append);
     let field = field.value_parser(assignment).required_unless_present("value").help(
         "New value of a field, such as address.city=Bonn. It is JSON if the field accepts that, or else text",
@@ -63,7 +60,7 @@ pub(crate) fn command() -> Command {
         )
         .subcommand(
             Command::new("set")
-                .about("Correct a row, and print the correction")
+                .about("Correct a row or raise a sequence, and print the correction")
                 .args(row())
                 .args([field, value.conflicts_with("field").help("New value of the whole row")]),
         )
@@ -71,12 +68,17 @@ pub(crate) fn command() -> Command {
         .subcommand(
             Command::new("put")
                 .about("Put back missing rows. A line with `old` replaces a row that still has that value")
-                .arg(file("Lines from `table get` or `export`, or - for standard input")),
+                .arg(file("Lines from `table get` or `export`, or - for standard input"))
+                .args([
+                    dry_run(),
+                    switch("resume", "Let a line with `old` count as done if its row has the new value"),
+                ]),
         )
         .subcommand(
             Command::new("undo")
                 .about("Undo corrections, the last one first")
-                .arg(file("Corrections from this command or from `replay`, or - for standard input")),
+                .arg(file("Corrections from this command or from `replay`, or - for standard input"))
+                .arg(dry_run()),
         )
 }
 
@@ -100,7 +102,9 @@ pub(crate) fn run(
         };
     };
     if let Ok(Some(file)) = flags.try_get_one::<PathBuf>("file") {
-        return correct_each(operator, &read(file)?, command == "undo", out);
+        let is_undo: bool = command == "undo";
+        let (resumes, is_dry) = (is_undo || flags.get_flag("resume"), flags.get_flag("dry-run"));
+        return bulk::Bulk { operator, is_undo, resumes, json }.run(file, is_dry, out);
     }
     let table: String = flags.get_one::<String>("name").cloned().unwrap_or_default();
     let key: Vec<String> = flags.try_get_many("key").ok().flatten().into_iter().flatten().cloned().collect();
@@ -150,53 +154,6 @@ fn print_rows(
     }
     if is_aligned && printed == 0 {
         writeln!(out, "no rows")?;
-    }
-    Ok(())
-}
-
-fn read(file: &PathBuf) -> Result<String, Failure> {
-    let mut input: Vec<u8> = Vec::new();
-    let bytes = if file == "-" { io::stdin().read_to_end(&mut input).map(|_| input) } else { fs::read(file) };
-    let text =
-        bytes.map_err(|it| it.to_string()).and_then(|it| decode_text(&it).map_err(|it| it.to_string()));
-    text.map_err(|cause| Failure::Refused(format!("cannot read {}: {cause}", file.display())))
-}
-
-/// Returns each JSON value in a text, with the number of its first line.
-fn objects(text: &str) -> Result<Vec<(usize, &str)>, Failure> {
-    let (mut values, mut objects) =
-        (serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>(), Vec::new());
-    let (mut start, mut line): (usize, usize) = (0, 1);
-    while let Some(value) = values.next() {
-        value.map_err(|error| Failure::Refused(format!("the input is not valid JSON: {error}")))?;
-        let part: &str = &text[start..values.byte_offset()];
-        (start, line) = (values.byte_offset(), line + part.matches('\n').count());
-        objects.push((line - part.trim_start().matches('\n').count(), part.trim_start()));
-    }
-    match objects.is_empty() {
-        true => Err(Failure::Refused("the input is empty".to_owned())),
-        false => Ok(objects),
-    }
-}
-
-/// Each object is a correction of its own. The first failure ends the command.
-fn correct_each(operator: &Operator, text: &str, is_undo: bool, out: &mut dyn Write) -> Result<(), Failure> {
-    let mut objects: Vec<(usize, &str)> = objects(text)?;
-    if is_undo {
-        objects.reverse();
-    }
-    for (done, (line, object)) in objects.iter().enumerate() {
-        let change: RowChange = if is_undo { RowChange::Undo } else { RowChange::Put }((*object).to_owned());
-        let progress = |done: usize| format!("{done} of {} corrections are done", objects.len());
-        let changed = operator.correct_row(&change).map_err(|error| match done {
-            0 => Failure::from(error),
-            _ => Failure::from(error).after(&format!("this is line {line}; {}", progress(done))),
-        })?;
-        // A closed pipe would count as a success, although corrections remain.
-        writeln!(out, "{}", changed.line).map_err(|error| Failure::Incomplete {
-            message: format!("{}\n{}", Failure::from(error), progress(done + 1)),
-            is_unknown: true,
-        })?;
     }
     Ok(())
 }

@@ -7,6 +7,7 @@ pub use crate::{
     login::{LOGIN_PATH, LoginAccepted, OPENAPI_PATH},
     parse::{
         address::is_same_address,
+        objects::{VisitObject, read_objects},
         text::{decode_text, without_mark},
     },
     paths::*,

@@ -2,6 +2,7 @@
 //! which returns what the text means, or an error with the cause.
 
 pub(crate) mod address;
+pub(crate) mod objects;
 pub(crate) mod path;
 pub(crate) mod quantity;
 pub(crate) mod text;

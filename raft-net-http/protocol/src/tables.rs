@@ -10,8 +10,12 @@ use serde::{Deserialize, Serialize};
 pub const TABLES_PATH: &str = "/raft/v1/tables";
 pub const ROWS_PATH: &str = "/raft/v1/tables/rows";
 pub const CORRECT_PATH: &str = "/raft/v1/tables/correct";
+pub const CHECK_PATH: &str = "/raft/v1/tables/check";
+/// Its query has `table` once for each table.
+pub const EXPORT_PATH: &str = "/raft/v1/tables/export";
+pub const EXPORT_TYPE: &str = "application/jsonl";
 
-/// The maximum number of rows in a page.
+/// The maximum number of rows in a page, and of lines in a batch.
 pub const PAGE_ROWS_MAX: usize = 1000;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -39,6 +43,9 @@ pub struct RowsPage {
     pub lines: Vec<String>,
     /// `None` on the last page. An earlier page can be empty.
     pub next: Option<String>,
+    /// In an outbox, the events up to this number are delivered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delivered: Option<u64>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -59,12 +66,42 @@ pub enum RowChange {
     Put(String),
     /// A line from [`RowChanged`] or from `replay`.
     Undo(String),
+    /// All or nothing.
+    Batch(Batch),
     /// Replaces all entries of the index with this name.
     Reindex(String),
 }
 
+/// Lines for [`RowChange::Put`] or [`RowChange::Undo`], each with its number in the file.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Batch {
+    pub is_undo: bool,
+    pub lines: Vec<(u64, String)>,
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 pub struct RowChanged {
-    /// The correction, as `replay` prints it.
+    /// The correction, as `replay` prints it, with a line for each row. It is empty if a batch has changed
+    /// nothing because it is too large for one entry of the log.
     pub line: String,
+}
+
+/// What a [`Batch`] would meet.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct BatchChecked {
+    /// A batch has only one line until the store logs rows.
+    pub lines_max: usize,
+    /// For each line, its row, or why it is invalid.
+    pub lines: Vec<Result<LineChecked, String>>,
+}
+
+/// The values are digests. `None` means that the row does not exist.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct LineChecked {
+    /// Identifies the table and the key, however the line spells them.
+    pub row: String,
+    pub stored: Option<u64>,
+    pub old: Option<u64>,
+    pub new: Option<u64>,
 }

@@ -5,6 +5,8 @@
 pub(crate) mod backups;
 pub(crate) mod correction;
 mod counts;
+#[cfg(feature = "redb")]
+mod exactness;
 mod export;
 pub(crate) mod files;
 mod floats;

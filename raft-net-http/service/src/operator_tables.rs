@@ -1,8 +1,15 @@
 //! Serves the admin routes for the tables of a store.
 
-use std::fmt::Display;
+mod corrections;
 
-use futures_util::future::LocalBoxFuture;
+use std::{fmt::Display, io::Read, sync::Arc};
+
+use actix_web::web::Bytes;
+use futures_util::{
+    StreamExt,
+    future::LocalBoxFuture,
+    stream::{LocalBoxStream, poll_fn},
+};
 use raft_actor::{
     LogIndex, Node, ReadError, Sessions, WriteError,
     internal::{Corrected, Correction, SharedMonitor, TableInfo, TableState},
@@ -11,20 +18,23 @@ use raft_actor_admin::{Admin, internal::Tables};
 use raft_actor_client::{
     ApiError,
     error::ErrorKind,
-    internal::tables::{PAGE_ROWS_MAX, RowChange, RowChanged, RowsPage, RowsRequest},
+    internal::tables::{Batch, BatchChecked, PAGE_ROWS_MAX, RowChange, RowChanged, RowsPage, RowsRequest},
 };
 use raft_storage_file::{
     internal::{Dump, SelectError, Selected, Selection, TableTypes},
-    store::{Store, StoreMachine},
+    store::{Store, StoreMachine, StoreResult},
 };
+use tokio::sync::Semaphore;
 
 use crate::{
     leading::state_in,
-    offline::{
-        correction::refusal,
-        live_rows::{Draft, convert, correction_line, recoded, row_line, with_fields},
-    },
+    offline::live_rows::{convert, row_line, stream},
 };
+
+/// As text in a request, a byte of a row can take this many.
+const TEXT_BYTES_PER_BYTE: usize = 8;
+
+type Reading<'a, T> = LocalBoxFuture<'a, Result<StoreResult<T>, ReadError>>;
 
 /// The node without the type of its store.
 trait Replica: Send + Sync {
@@ -37,6 +47,11 @@ trait Replica: Send + Sync {
     -> LocalBoxFuture<'_, Result<(LogIndex, Corrected), WriteError>>;
 
     fn logs_commands(&self) -> LocalBoxFuture<'_, bool>;
+
+    /// Takes stored keys.
+    fn row_digests(&self, keys: Vec<Vec<u8>>) -> Reading<'_, Vec<Option<u64>>>;
+
+    fn read_tables(&self, names: Vec<String>) -> Reading<'_, Box<dyn Read + Send>>;
 }
 
 impl<S: Store> Replica for Node<Sessions<StoreMachine<S>>> {
@@ -59,6 +74,17 @@ impl<S: Store> Replica for Node<Sessions<StoreMachine<S>>> {
     fn logs_commands(&self) -> LocalBoxFuture<'_, bool> {
         Box::pin(async { self.status().await.logs_commands })
     }
+
+    fn row_digests(&self, keys: Vec<Vec<u8>>) -> Reading<'_, Vec<Option<u64>>> {
+        Box::pin(self.read_for_operator("raftctl table", move |seen| {
+            keys.iter().map(|key| state_in(seen, StoreMachine::<S>::view).row_digest(key)).collect()
+        }))
+    }
+
+    /// The view of an ordinary read would end at `request_timeout_ms`.
+    fn read_tables(&self, names: Vec<String>) -> Reading<'_, Box<dyn Read + Send>> {
+        Box::pin(self.read(move |sessions| sessions.machine().read_tables(&names)))
+    }
 }
 
 struct OperatorTables {
@@ -68,13 +94,14 @@ struct OperatorTables {
     /// That of the build.
     version: u32,
     entry_bytes_max: usize,
+    /// A stream of whole tables occupies a core, so there is one at a time.
+    streams: Arc<Semaphore>,
 }
 
 pub(crate) fn serve<S: Store>(
     admin: &Admin,
     node: &Node<Sessions<StoreMachine<S>>>,
     database: SharedMonitor,
-    entry_bytes_max: usize,
 ) {
     let (replica, dump) = (Box::new(node.clone()), Dump::of::<S>());
     admin.serve_tables(Box::new(OperatorTables {
@@ -82,7 +109,8 @@ pub(crate) fn serve<S: Store>(
         database,
         dump,
         version: S::VERSION,
-        entry_bytes_max,
+        entry_bytes_max: node.config().entry_bytes_max() as usize,
+        streams: Arc::new(Semaphore::new(1)),
     }));
 }
 
@@ -93,35 +121,42 @@ impl Tables for OperatorTables {
 
     fn rows(&self, request: RowsRequest) -> LocalBoxFuture<'_, Result<RowsPage, ApiError>> {
         Box::pin(async {
-            let Selected { table, rows, next } = self.select(request).await?;
+            let Selected { table, rows, next, delivered } = self.select(request).await?;
             let table: TableTypes = self.dump.table(table).ok_or_else(|| unknown(table))?;
             let lines =
                 convert(move || rows.iter().map(|(key, value)| row_line(&table, key, value)).collect());
             let lines: Vec<String> =
                 lines.await.map_err(|it| ApiError::new(ErrorKind::Conflict, it.to_string()))?;
-            Ok(RowsPage { lines, next: next.map(|it| it.to_string()) })
+            Ok(RowsPage { lines, next: next.map(|it| it.to_string()), delivered })
         })
     }
 
-    fn correct(&self, change: RowChange, caller: String) -> LocalBoxFuture<'_, Result<RowChanged, ApiError>> {
+    fn export(
+        &self,
+        names: Vec<String>,
+    ) -> LocalBoxFuture<'_, Result<LocalBoxStream<'static, Bytes>, ApiError>> {
         Box::pin(async {
-            let Draft { table, key, old, new } = match change {
-                RowChange::Set { fields, .. } if fields.is_empty() => Err(invalid("name a field to set")),
-                RowChange::Set { table, key, fields } => self.edit(table, key, Some(fields)).await,
-                RowChange::Delete { table, key } => self.edit(table, key, None).await,
-                RowChange::Put(line) => self.import(line, Draft::put).await,
-                RowChange::Undo(line) => self.import(line, Draft::undo).await,
-                RowChange::Reindex(index) => self.reindex(index).await,
-            }?;
-            let (key, old, new) = (key.into(), old.map(Into::into), new.map(Into::into));
-            let correction = Correction { version: self.version, caller, table, key, old, new };
-            let (index, corrected) = self.replica.submit(correction.clone()).await?;
-            self.check_result(&correction, corrected)?;
-            let line = convert(move || correction_line(index, &correction)).await;
-            let applied =
-                |it| ApiError::new(ErrorKind::AnswerGone, format!("cannot print entry {index}: {it}"));
-            Ok(RowChanged { line: line.map_err(applied)? })
+            let tables = names.iter().map(|name| self.dump.table(name).ok_or_else(|| unknown(name)));
+            let tables: Vec<TableTypes> = tables.collect::<Result<_, _>>()?;
+            let busy = "this node already sends whole tables to another client; try again later, or use \
+                        another node";
+            let permit = self.streams.clone().try_acquire_owned().map_err(|_| unavailable(busy))?;
+            let snapshot = self.replica.read_tables(names).await?.map_err(unavailable)?;
+            let mut pieces = stream((self.dump, tables), snapshot, permit).map_err(unavailable)?;
+            Ok(poll_fn(move |task| pieces.poll_recv(task)).boxed_local())
         })
+    }
+
+    fn body_bytes_max(&self) -> usize {
+        self.entry_bytes_max.saturating_mul(TEXT_BYTES_PER_BYTE).max(4 << 20)
+    }
+
+    fn check(&self, batch: Batch) -> LocalBoxFuture<'_, Result<BatchChecked, ApiError>> {
+        Box::pin(self.check_batch(batch))
+    }
+
+    fn correct(&self, change: RowChange, caller: String) -> LocalBoxFuture<'_, Result<RowChanged, ApiError>> {
+        Box::pin(self.change(change, caller))
     }
 }
 
@@ -152,92 +187,13 @@ impl OperatorTables {
                 let message = format!("the index `{name}` is not filled yet; see `raftctl table`");
                 ApiError::new(ErrorKind::Conflict, message)
             }
-            SelectError::Store(error) => ApiError::new(ErrorKind::Unavailable, error.to_string()),
+            SelectError::Store(error) => unavailable(error),
         })
     }
+}
 
-    /// Only this node checks the permission. The log does not, so that later builds replay it alike.
-    fn correctable(&self, name: &str) -> Result<TableTypes, ApiError> {
-        let info: TableInfo =
-            self.list().into_iter().find(|it| it.name == name).ok_or_else(|| unknown(name))?;
-        let advice: String = match (self.dump.table(name), info.table) {
-            (Some(table), _) if info.is_correctable => return Ok(table),
-            (_, Some(table)) => format!("an index follows its table, `{table}`"),
-            _ if info.kind == "table" => "the program must declare it with `.correctable()`".to_owned(),
-            _ => format!("no {} is", info.kind),
-        };
-        Err(ApiError::new(ErrorKind::Conflict, format!("`{name}` is not correctable; {advice}")))
-    }
-
-    /// Reads a row, and changes its fields. Without any, it deletes the row.
-    async fn edit(
-        &self,
-        table: String,
-        words: Vec<String>,
-        fields: Option<Vec<(String, String)>>,
-    ) -> Result<Draft, ApiError> {
-        let types: TableTypes = self.correctable(&table)?;
-        let key: Vec<u8> = types.parse_key(&words).map_err(invalid)?;
-        let request = RowsRequest { table: table.clone(), prefix: words, ..RowsRequest::default() };
-        let missing = || ApiError::new(ErrorKind::NotFound, format!("`{table}` has no row with this key"));
-        let (_, old) = self.select(request).await?.rows.pop().ok_or_else(missing)?;
-        let edited = convert(move || {
-            let new: Option<Vec<u8>> = fields.map(|it| with_fields(&types, &old, &it)).transpose()?;
-            Ok((recoded(&types, &old).is_some(), Draft { table, key, old: Some(old), new }))
-        });
-        let (is_decodable, draft): (bool, Draft) = edited.await.map_err(invalid)?;
-        if is_decodable { Ok(draft) } else { self.after_switch(draft).await }
-    }
-
-    async fn reindex(&self, name: String) -> Result<Draft, ApiError> {
-        let info: TableInfo =
-            self.list().into_iter().find(|it| it.name == name).ok_or_else(|| unknown(&name))?;
-        let problem: &str = match info.state {
-            _ if info.table.is_none() => "is no index",
-            TableState::Waiting { .. } => "has not begun to fill",
-            TableState::Dropping { .. } | TableState::Dropped => "was dropped",
-            _ => return self.after_switch(Draft::reindex(name)).await,
-        };
-        Err(ApiError::new(ErrorKind::Conflict, format!("`{name}` {problem}; see `raftctl table`")))
-    }
-
-    /// Refuses a correction that release 0.2.0 could not apply.
-    async fn after_switch(&self, draft: Draft) -> Result<Draft, ApiError> {
-        let message: &str =
-            "this correction needs a store that logs rows; upgrade all members, and remove `version_max`";
-        match self.replica.logs_commands().await {
-            true => Err(ApiError::new(ErrorKind::Conflict, message)),
-            false => Ok(draft),
-        }
-    }
-
-    async fn import(
-        &self,
-        line: String,
-        read: fn(&str) -> crate::offline::Result<Draft>,
-    ) -> Result<Draft, ApiError> {
-        let draft: Draft = convert(move || read(&line)).await.map_err(invalid)?;
-        let types: TableTypes = self.correctable(&draft.table)?;
-        convert(move || draft.imported(&types)).await.map_err(invalid)
-    }
-
-    fn check_result(&self, correction: &Correction, corrected: Corrected) -> Result<(), ApiError> {
-        let Some(reason) = refusal(corrected) else { return Ok(()) };
-        let is_unique =
-            |it: &TableInfo| it.kind == "unique index" && it.table.as_ref() == Some(&correction.table);
-        let message: String = match corrected {
-            Corrected::Changed if correction.old.is_none() => {
-                "the row exists; to replace it, put its current value into `old`".to_owned()
-            }
-            Corrected::Changed => format!("{reason}; read it again"),
-            Corrected::Duplicate => {
-                let indexes = self.list().into_iter().filter(is_unique).map(|it| format!("`{}`", it.name));
-                format!("{reason}: {}", Vec::from_iter(indexes).join(" or "))
-            }
-            Corrected::Done | Corrected::Dropped => reason.to_owned(),
-        };
-        Err(ApiError::new(ErrorKind::Conflict, message))
-    }
+fn unavailable(cause: impl Display) -> ApiError {
+    ApiError::new(ErrorKind::Unavailable, cause.to_string())
 }
 
 fn invalid(cause: impl Display) -> ApiError {

@@ -21,7 +21,7 @@ const HEALTH_ROUTES: [&str; 2] = ["/livez", "/readyz"];
 
 /// The routes of this framework that change the cluster. They have their own guards, but the guard of the
 /// server rejects a request first, and must name the right role.
-const CONTROL_ROUTES: [&str; 17] = [
+const CONTROL_ROUTES: [&str; 18] = [
     "/raft/v1/members",
     "/raft/v1/size",
     "/raft/v1/leader",
@@ -32,6 +32,7 @@ const CONTROL_ROUTES: [&str; 17] = [
     "/raft/v1/outboxes/events",
     "/raft/v1/outboxes/skip",
     "/raft/v1/tables/rows",
+    "/raft/v1/tables/check",
     "/raft/v1/tables/correct",
     "/raft/v1/compare",
     "/raft/v1/fault",
@@ -42,7 +43,8 @@ const CONTROL_ROUTES: [&str; 17] = [
 ];
 
 /// The routes that only operators may read.
-const BACKUP_ROUTES: [&str; 3] = ["/raft/v1/backup", "/raft/v1/backup/error", "/raft/v1/backup/skipped"];
+const BACKUP_ROUTES: [&str; 4] =
+    ["/raft/v1/backup", "/raft/v1/backup/error", "/raft/v1/backup/skipped", "/raft/v1/tables/export"];
 
 /// Returns whether a path belongs to this framework.
 pub(crate) fn is_reserved(path: &str) -> bool {

@@ -352,7 +352,10 @@ fn describe_request(Executed { verdict, request, output, .. }: Executed<'_>) -> 
     let text = |bytes: &[u8]| command_text(bytes).unwrap_or_else(|| format!("of {} bytes", bytes.len()));
     let correction: Option<Correction> = Correction::of_command(request);
     let subject: String = match (&correction, command.filter(|it| !it.is_empty())) {
-        (Some(correction), _) => format!("correction of {:?}", correction.table),
+        (Some(correction), _) => {
+            let tables: Vec<String> = correction.counts().keys().map(|it| format!("{it:?}")).collect();
+            format!("correction of {}", tables.join(", "))
+        }
         (None, Some(command)) => format!("command {}", text(command)),
         (None, None) => "request for a session, a key or an outbox".to_owned(),
     };

@@ -1,12 +1,16 @@
 //! Describes the tables, and reads their rows without their types, for operators.
 
-use raft_actor::internal::{TableInfo, TableState};
+use raft_actor::{
+    Encoding,
+    internal::{TableInfo, TableState},
+};
 
 use super::{
     catalog::Catalog,
     error::StoreError,
     key::{Shape, after, row_key},
     page::Cursor,
+    queue::Head,
     schedule::date_and_key,
     table::{AnyIndex, AnyTable, Kind, Schema, catalog::due_prefix},
     transaction::View,
@@ -45,6 +49,8 @@ pub struct Selected {
     pub rows: Vec<(Vec<u8>, Vec<u8>)>,
     /// `None` on the last page.
     pub next: Option<Cursor>,
+    /// In an outbox, the events up to this number are delivered.
+    pub delivered: Option<u64>,
 }
 
 /// Why there is no page.
@@ -86,6 +92,7 @@ impl Catalog {
                     kind: kind.to_owned(),
                     table: index.map(|it| it.table.to_owned()),
                     key: table.types().0.part_names(),
+                    key_names: table.key_names().iter().map(|it| (*it).to_owned()).collect(),
                     is_correctable: table.is_correctable(),
                     state: self.state_of(*table),
                 });
@@ -174,7 +181,11 @@ impl View<'_> {
         }
         let next: Option<Cursor> =
             entries.peek().map(|_| Cursor::new(&prefix, true, last.split_off(name.len())));
-        Ok(Selected { table: table.identity().0, rows: exported(table, rows)?, next })
+        let head: Option<Vec<u8>> =
+            if source.identity().1 == Kind::Outbox { self.get_raw(&name)? } else { None };
+        let delivered =
+            head.and_then(|it| Encoding::decode_row_value::<Head>(&it).ok()).map(|it| it.delivered);
+        Ok(Selected { table: table.identity().0, rows: exported(table, rows)?, next, delivered })
     }
 
     fn due_row_for(

@@ -39,7 +39,7 @@ use super::{
     rehearsal::Offline,
     snapshot::Reader,
     table::{
-        Schema,
+        AnyTable, Schema,
         catalog::{CATALOG, DUE_ORDER},
     },
     transaction::{Transaction, View},
@@ -74,6 +74,8 @@ pub struct RowChange<'a> {
     pub table: String,
     /// If this build lacks the table or has another type of key, it is the stored bytes.
     pub key: Vec<u8>,
+    /// The key in the database.
+    pub stored_key: Vec<u8>,
     /// `None` if the entry has removed the row.
     pub value: Option<&'a [u8]>,
 }
@@ -84,12 +86,21 @@ pub struct TableTypes {
     pub name: &'static str,
     /// Whether it is a feed or an outbox.
     pub is_queue: bool,
+    /// Whether a sequence uses it.
+    pub is_sequence: bool,
     /// Decodes a value, and encodes it again.
     pub recode: Recode,
     key: Shape,
+    declared: &'static dyn AnyTable,
 }
 
 impl TableTypes {
+    /// Returns the names of the key's columns in SQL, and the fields of the value if that is a struct.
+    pub fn columns(&self) -> (Vec<String>, Option<&'static [&'static str]>) {
+        let named: Vec<String> = self.declared.key_names().iter().map(|it| (*it).to_owned()).collect();
+        (if named.is_empty() { self.key.column_names() } else { named }, self.declared.fields())
+    }
+
     /// Converts a key for [`Importer::add_row`]. The error describes the expected type.
     pub fn stored_key(&self, key: &[u8]) -> Result<Vec<u8>, String> {
         let mut stored = row_key(self.name, &());
@@ -137,7 +148,22 @@ impl Dump {
         let is_own: bool = [CATALOG.name, DUE_ORDER.name].contains(&name);
         let table = self.schema.named(name).filter(|it| it.as_index().is_none() && !is_own)?;
         let ((name, kind), (key, recode)) = (table.identity(), table.types());
-        Some(TableTypes { name, is_queue: kind.is_queue(), recode, key })
+        let is_sequence: bool = self.schema.is_sequence(name);
+        Some(TableTypes { name, is_queue: kind.is_queue(), is_sequence, recode, key, declared: table })
+    }
+
+    /// Returns the tables that an export has in this version, sorted by name.
+    pub fn tables(self, version: u32) -> Vec<TableTypes> {
+        let current = self.schema.0.iter().filter(|it| it.until().is_none_or(|until| version < until));
+        BTreeSet::from_iter(current.map(|it| it.identity().0))
+            .into_iter()
+            .filter_map(|it| self.table(it))
+            .collect()
+    }
+
+    /// Takes a stored key and value. Equal values have equal digests, and that of a sequence is its last id.
+    pub fn row_digest(self, key: &[u8], value: &[u8]) -> u64 {
+        self.schema.row_digest(key, value)
     }
 
     /// Checks that this build can decode all rows of a snapshot. With its `position`, also checks the
@@ -157,11 +183,13 @@ impl Dump {
 
     /// Visits the items of a snapshot, in the order of their keys.
     pub fn read(self, snapshot: &mut dyn Read, visit: &mut dyn FnMut(Item<'_>) -> Result<()>) -> Result<()> {
-        let mut rows = Reader::new(snapshot, self.schema)?;
+        let (mut rows, mut table): (Reader<'_>, Option<TableTypes>) =
+            (Reader::new(snapshot, self.schema)?, None);
         while let Some((stored, value)) = rows.next_decodable_row()? {
             let mut rest = &*stored;
             let name = take_table_name(&mut rest).unwrap_or_default();
-            match self.table(&name) {
+            table = table.filter(|it| it.name == name).or_else(|| self.table(&name));
+            match &table {
                 _ if stored == CAPACITIES_KEY => {
                     let capacities = Capacities::decode(&value)?.without_shapes();
                     if capacities.names().next().is_some() {
@@ -178,7 +206,7 @@ impl Dump {
                     let mut key = Vec::new();
                     let exported = table.key.export(&mut rest, &mut key);
                     exported.ok_or_else(|| format!("a key of the table `{name}` has another type"))?;
-                    visit(Item::Row(&table, &key, &value))?;
+                    visit(Item::Row(table, &key, &value))?;
                 }
             }
         }
@@ -207,7 +235,7 @@ impl Dump {
                     Some(exported) => exported,
                     None => Encoding::encode_row_value(&Bytes::copy_from_slice(key))?,
                 };
-                changes.push(RowChange { table: name, key, value });
+                changes.push(RowChange { table: name, key, stored_key: stored.to_vec(), value });
             }
         }
         Ok(changes)

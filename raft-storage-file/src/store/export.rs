@@ -4,8 +4,8 @@
 //! Once that growth matters, the rest of the rows moves to a temporary file, and the reader ends.
 
 use std::{
-    collections::VecDeque,
-    io::{self, Write},
+    collections::{BTreeSet, VecDeque},
+    io::{self, Read, Write},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -15,6 +15,7 @@ use super::{
     capacities::CAPACITIES_KEY,
     database::{Database, Usage, chunks::Chunks},
     directory::Directory,
+    key::{after, row_key},
     snapshot,
     transaction::View,
 };
@@ -35,13 +36,14 @@ pub(super) struct Export {
     rest: Mutex<Rest>,
 }
 
-/// What the destination has not received yet: the spool, the keys, and the rows from `next_key` on.
+/// What the destination has not received yet: the spool, the keys, and the rows in `ranges`.
 struct Rest {
     spool: Option<Spool>,
     keys: Option<Chunks>,
     rows: Option<View<'static>>,
     has_mark: bool,
-    next_key: Vec<u8>,
+    /// The first key of each, and its end.
+    ranges: VecDeque<(Vec<u8>, Option<Vec<u8>>)>,
     read_bytes: u64,
     error: Option<io::Error>,
 }
@@ -60,7 +62,7 @@ impl Export {
             keys: None,
             rows: Some(rows),
             has_mark: false,
-            next_key: Vec::new(),
+            ranges: [(Vec::new(), None)].into(),
             read_bytes: 0,
             error: None,
         });
@@ -70,6 +72,16 @@ impl Export {
     /// Puts the chunks of the idempotency keys before the rows.
     pub(super) fn begin_with(&self, keys: Chunks) {
         self.rest().keys = Some(keys);
+    }
+
+    /// Leaves out all other tables.
+    pub(super) fn limit_to(&self, tables: &[String]) {
+        let starts: BTreeSet<Vec<u8>> = tables.iter().map(|name| row_key(name, &())).collect();
+        self.rest().ranges = starts.into_iter().map(|start| (start.clone(), Some(after(start)))).collect();
+    }
+
+    pub(super) fn into_reader(self: Arc<Export>) -> Box<dyn Read + Send> {
+        Box::new(ExportReader { export: self, chunk: VecDeque::new() })
     }
 
     pub(super) fn write_to(&self, writer: &mut dyn Write) -> io::Result<()> {
@@ -117,6 +129,20 @@ impl Export {
     }
 }
 
+struct ExportReader {
+    export: Arc<Export>,
+    chunk: VecDeque<u8>,
+}
+
+impl Read for ExportReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.chunk.is_empty() {
+            self.chunk = self.export.rest().next_chunk()?.unwrap_or_default().into();
+        }
+        self.chunk.read(buffer)
+    }
+}
+
 impl Rest {
     fn next_chunk(&mut self) -> io::Result<Option<Vec<u8>>> {
         self.error.take().map_or(Ok(()), Err)?;
@@ -142,15 +168,18 @@ impl Rest {
         if !std::mem::replace(&mut self.has_mark, true) {
             chunk.extend_from_slice(&snapshot::MARK);
         }
-        for row in rows.raw_scan(&self.next_key, None).map_err(io::Error::other)? {
-            let (key, value) = row.map_err(io::Error::other)?;
-            if chunk.len() >= CHUNK_BYTES {
-                (self.next_key, self.read_bytes) = (key, self.read_bytes + chunk.len() as u64);
-                return Ok(Some(chunk));
-            }
-            if key != CAPACITIES_KEY {
-                snapshot::write_part(&key, &mut chunk)?;
-                snapshot::write_part(&value, &mut chunk)?;
+        while let Some((start, end)) = self.ranges.pop_front() {
+            for row in rows.raw_scan(&start, end.as_deref()).map_err(io::Error::other)? {
+                let (key, value) = row.map_err(io::Error::other)?;
+                if chunk.len() >= CHUNK_BYTES {
+                    self.ranges.push_front((key, end.clone()));
+                    self.read_bytes += chunk.len() as u64;
+                    return Ok(Some(chunk));
+                }
+                if key != CAPACITIES_KEY {
+                    snapshot::write_part(&key, &mut chunk)?;
+                    snapshot::write_part(&value, &mut chunk)?;
+                }
             }
         }
         let capacities = rows.capacities.with_shapes(rows.schema).encode().map_err(io::Error::other)?;

@@ -93,7 +93,7 @@ impl<K, V> Table<K, V> {
     /// store::tables! {
     ///     const NOTES: Table<u64, String> = Table::new("notes");
     ///     const BY_WORD: Index<u64, String, String> =
-    ///         NOTES.multi_index("by_word", |_, text| text.split_whitespace().map(str::to_lowercase).collect());
+    ///         NOTES.multi_index("by_word", |_, text| text.split(' ').map(str::to_lowercase).collect());
     /// }
     /// ```
     pub const fn multi_index<I>(self, name: &'static str, keys: fn(&K, &V) -> Vec<I>) -> Index<K, V, I> {

@@ -192,7 +192,7 @@ fn restored(mut bytes: &[u8]) -> Standalone<Build<0>> {
     store
 }
 
-pub(super) fn exported_and_imported<S: Store>(mut bytes: &[u8], version: u32) -> Vec<u8> {
+pub(super) fn exported_and_imported<S: Store>(mut bytes: &[u8], version: u32) -> Result<Vec<u8>, String> {
     let (dump, folder) = (Dump::of::<S>(), tempfile::tempdir().unwrap());
     let mut importer = Importer::new(dump, folder.path()).unwrap();
     let mut visit = |item: Item| match item {
@@ -201,8 +201,11 @@ pub(super) fn exported_and_imported<S: Store>(mut bytes: &[u8], version: u32) ->
     };
     dump.read(&mut bytes, &mut visit).unwrap();
     let mut imported = Vec::new();
-    importer.finish(version, &|_, _| Ok(None)).unwrap()(&mut imported).unwrap();
-    imported
+    importer.finish(version, &|_, _| Ok(None), |key| format!("{key:?}")).map_err(|it| it.to_string())?(
+        &mut imported,
+    )
+    .unwrap();
+    Ok(imported)
 }
 
 /// Returns whether the index is ready.
@@ -273,7 +276,13 @@ fn follow_model(path: Path) {
             }
             match random.u8(..120) {
                 0..3 => store = restored(&snapshot(&store)),
-                3 => store = restored(&exported_and_imported::<Build<0>>(&snapshot(&store), version)),
+                3 => match exported_and_imported::<Build<0>>(&snapshot(&store), version) {
+                    Ok(imported) => store = restored(&imported),
+                    Err(error) => {
+                        let mails = std::collections::BTreeSet::from_iter(model.values().map(|it| &it.mail));
+                        assert!(mails.len() < model.len() && error.contains("`by_mail`"), "{error}");
+                    }
+                },
                 4..20 => _ = compare_all(&store.view(), &model),
                 _ => {}
             }

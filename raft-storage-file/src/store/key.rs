@@ -8,8 +8,8 @@ use uuid::Uuid;
 pub(super) use self::sealed::{Encode, Shape};
 
 /// The key of a [`Table`](super::Table): an integer of a fixed size, `bool`, `String`, `Vec<u8>`, `[u8; N]`,
-/// [`Uuid`], [`ClusterTime`], `()`, an `Option` of a key, a tuple of two to six keys, or a [`CustomKey`]. Rows
-/// have the order of [`Ord`].
+/// [`Uuid`], [`ClusterTime`], `()`, an `Option` of a key, a tuple of two to six keys, or a [`CustomKey`].
+/// Rows have the order of [`Ord`].
 pub trait Key: Encode {}
 
 impl<K: Encode + ?Sized> Key for K {}

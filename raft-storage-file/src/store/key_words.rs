@@ -20,6 +20,14 @@ impl Shape {
         self.parts().into_iter().map(Shape::word_name).collect()
     }
 
+    /// Returns the default names of the columns in SQL. An inner tuple is one column.
+    pub(super) fn column_names(&self) -> Vec<String> {
+        match self {
+            Shape::Tuple(parts) => (0..parts.len()).map(|position| format!("key{position}")).collect(),
+            _ => vec!["key".to_owned()],
+        }
+    }
+
     fn word_name(&self) -> String {
         match self {
             Shape::Text => "text".to_owned(),

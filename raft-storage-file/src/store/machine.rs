@@ -218,6 +218,16 @@ impl<S: Store> StoreMachine<S> {
         Ok(Box::new(move |writer| export.write_to(writer)))
     }
 
+    /// Returns a snapshot that has only these tables. This is public only for `raft-service`.
+    #[doc(hidden)]
+    pub fn read_tables(&self, names: &[String]) -> Result<Box<dyn io::Read + Send>, StoreError> {
+        let database = &self.latest.database;
+        let export = Export::new(database, View::frozen(database, Schema(S::TABLES))?);
+        export.limit_to(names);
+        self.monitor.watch(&export);
+        Ok(export.into_reader())
+    }
+
     fn take_snapshot(&mut self, keys: Option<Chunks>) -> Result<SnapshotView, StateMachineError> {
         // The node has just flushed, but redb then frees pages in an unflushed commit of its own.
         let view = self.export(keys)?;

@@ -293,6 +293,10 @@ impl<E: PartialEq + Serialize + DeserializeOwned> Declared for FeedTable<E> {
         self.events().transcode(value)
     }
 
+    fn fields(&self) -> Option<&'static [&'static str]> {
+        self.events().fields()
+    }
+
     fn types(&self) -> (Shape, Recode) {
         self.events().types()
     }
@@ -317,6 +321,10 @@ impl<E: PartialEq + Serialize + DeserializeOwned> Declared for OutboxTable<E> {
 
     fn transcode(&self, value: &[u8]) -> Result<Vec<u8>, StateMachineError> {
         self.0.transcode(value)
+    }
+
+    fn fields(&self) -> Option<&'static [&'static str]> {
+        self.0.fields()
     }
 
     fn types(&self) -> (Shape, Recode) {

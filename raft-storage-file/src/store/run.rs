@@ -4,7 +4,6 @@ mod due_keys;
 mod own_work;
 
 use std::{
-    any::Any,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
     thread,
@@ -15,6 +14,7 @@ use bytes::Bytes;
 use raft_actor::{
     ClusterTime, Encoding, LogIndex, Position, StateMachineError,
     internal::{
+        Corrected, Correction,
         execution::{Done, DueKey, Rerun, Runner, Task, Undone, Work},
         reason_of,
     },
@@ -128,19 +128,24 @@ impl Running<'_, '_> {
         }
     }
 
-    /// Runs a request whose result is no output of the application.
-    fn built_in<T: Any + Send>(
+    fn correct(
         &mut self,
         index: LogIndex,
         room: usize,
-        body: impl Fn(&mut Transaction<'_>) -> StoreResult<T>,
+        correction: &Correction,
     ) -> StoreResult<Result<Done, Undone>> {
-        let mut output: Box<dyn Any + Send> = Box::new(());
+        let mut result: Corrected = Corrected::Done;
         let rows = self.transact(index, room, &mut |tables| {
-            output = Box::new(body(tables)?);
-            Ok(true)
+            result = tables.correct(correction)?;
+            Ok(result == Corrected::Done)
         })?;
-        Ok(rows.map(|rows| Done { output, ..without_output(rows) }).map_err(undone))
+        let done = |result: Corrected, rows| Done { output: Box::new(result), ..without_output(rows) };
+        Ok(match rows.map_err(undone) {
+            Err(Undone::TooLarge(_)) if correction.rows.len() > 1 => {
+                Ok(done(Corrected::TooLarge, Vec::new()))
+            }
+            rows => rows.map(|rows| done(result, rows)),
+        })
     }
 }
 
@@ -232,11 +237,11 @@ impl Runner for Running<'_, '_> {
         Ok(match task {
             Task::Command(command) => (self.rules.command)(self, at, command, room)?,
             Task::Acknowledge(outbox, number, singles) => {
-                self.built_in(at.id.index, room, |tables| tables.acknowledge_named(outbox, number, singles))?
+                let body: Body<'_> =
+                    &mut |tables| tables.acknowledge_named(outbox, number, singles).map(|_| true);
+                self.transact(at.id.index, room, body)?.map(without_output).map_err(undone)
             }
-            Task::Correct(correction) => {
-                self.built_in(at.id.index, room, |tables| tables.correct(correction))?
-            }
+            Task::Correct(correction) => self.correct(at.id.index, room, correction)?,
         })
     }
 

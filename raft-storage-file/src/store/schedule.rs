@@ -97,6 +97,9 @@ pub(super) struct Failed {
 /// Decodes the stored form of a key, and runs it.
 pub(super) type DueCall = Box<dyn Fn(&mut Transaction<'_>, Position, &[u8]) -> Result<(), StoreError>>;
 
+/// The date, the schedule, and the stored form of a key.
+type DatedKey = (Date, &'static str, Vec<u8>);
+
 fn order_key(schedule: &str, date: Date, key: &[u8]) -> Vec<u8> {
     let mut bytes: Vec<u8> = due_prefix(schedule);
     date.0.append_to(&mut bytes);
@@ -127,7 +130,8 @@ impl View<'_> {
         Ok(self.get(schedule.table, key)?.map(|due| due.date.into()))
     }
 
-    /// Returns all keys of a schedule with their dates, in the order of the keys. A `Conversion` can copy them.
+    /// Returns all keys of a schedule with their dates, in the order of the keys. A `Conversion` can copy
+    /// them.
     pub fn scheduled<K: Key>(
         &self,
         schedule: Schedule<K>,
@@ -142,8 +146,8 @@ impl View<'_> {
     }
 
     /// Returns the date, the schedule and the key that come first in all schedules of this build.
-    pub(super) fn first_due(&self) -> Result<Option<(Date, &'static str, Vec<u8>)>, StoreError> {
-        let mut first: Vec<(Date, &'static str, Vec<u8>)> = Vec::new();
+    pub(super) fn first_due(&self) -> Result<Option<DatedKey>, StoreError> {
+        let mut first: Vec<DatedKey> = Vec::new();
         for name in self.schema.schedules() {
             let start: Vec<u8> = due_prefix(name);
             if !self.catalog()?.dropped.contains_key(name)
@@ -216,7 +220,12 @@ impl Transaction<'_> {
     }
 
     /// Returns whether the key was there.
-    fn set_due(&mut self, schedule: &str, key: &[u8], new: Option<Due>) -> Result<bool, StoreError> {
+    pub(super) fn set_due(
+        &mut self,
+        schedule: &str,
+        key: &[u8],
+        new: Option<Due>,
+    ) -> Result<bool, StoreError> {
         let old: Option<Due> = self.due_row(schedule, key)?;
         if let Some(old) = &old {
             self.set_order(schedule, key, old, false)?;
@@ -259,6 +268,11 @@ impl<K: Key + 'static> Declared for Schedule<K> {
         Declared::until(&self.table)
     }
 
+    /// An undo must restore the timers together with their rows.
+    fn is_correctable(&self) -> bool {
+        true
+    }
+
     fn due_call(&self) -> Option<Box<dyn Any>> {
         let (name, run): (&'static str, Run<K>) = (self.table.name, self.run);
         let call: DueCall = Box::new(move |tables, at, mut stored| {
@@ -274,6 +288,10 @@ impl<K: Key + 'static> Declared for Schedule<K> {
 
     fn transcode(&self, value: &[u8]) -> Result<Vec<u8>, StateMachineError> {
         self.table.transcode(value)
+    }
+
+    fn fields(&self) -> Option<&'static [&'static str]> {
+        self.table.fields()
     }
 
     fn types(&self) -> (Shape, Recode) {

@@ -162,7 +162,7 @@ fn a_failing_key_backs_off_delays_no_other_and_survives_an_export() {
     assert_eq!((calls(&store), listed(&store, true)), (vec!["good 5".to_owned()], vec!["bad".to_owned()]));
 
     let mut copy = App::starting_at(date(0));
-    copy.restore(&mut &*exported_and_imported::<Jobs<false>>(&snapshot(&store), 1)).unwrap();
+    copy.restore(&mut &*exported_and_imported::<Jobs<false>>(&snapshot(&store), 1).unwrap()).unwrap();
     assert_eq!(listed(&copy, false), ["bad", "later"]);
     assert!(lead(&mut copy, 0).is_some());
     copy.apply(at(1, 0), Command::Cancel("bad".into()));

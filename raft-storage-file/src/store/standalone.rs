@@ -29,7 +29,8 @@ const DEFAULT_START: u64 = 1_767_225_600_000;
 /// feature `simulator` of `raft-service`.
 ///
 /// As in a cluster with the default settings, each command, due key and `fire` is a transaction of limited
-/// size. It is also a [`StateMachine`], whose `apply` and `fire` take any [`Position`], and panic after an error.
+/// size. It is also a [`StateMachine`], whose `apply` and `fire` take any [`Position`], and panic after an
+/// error.
 ///
 /// ```
 /// # use {raft_actor::*, raft_storage_file::store::{self, *}};

@@ -1,6 +1,7 @@
 //! The declarations of tables.
 
 pub(super) mod catalog;
+mod fields;
 
 use std::{
     marker::PhantomData,
@@ -40,6 +41,7 @@ pub struct Table<K, V> {
     pub(super) name: &'static str,
     until: Option<u32>,
     is_correctable: bool,
+    key_names: &'static [&'static str],
     types: PhantomData<fn() -> (K, V)>,
 }
 
@@ -54,7 +56,7 @@ impl<K, V> Clone for Table<K, V> {
 impl<K, V> Table<K, V> {
     /// Declares a table. Every row stores the name, so keep it short.
     pub const fn new(name: &'static str) -> Table<K, V> {
-        Table { name, until: None, is_correctable: false, types: PhantomData }
+        Table { name, until: None, is_correctable: false, key_names: &[], types: PhantomData }
     }
 
     /// Drops the table once this [version](super::Store::VERSION) is in force. From then on, an access fails,
@@ -70,6 +72,13 @@ impl<K, V> Table<K, V> {
     /// publishes no event, updates no total in another row, and erases no stored output.
     pub const fn correctable(mut self) -> Table<K, V> {
         self.is_correctable = true;
+        self
+    }
+
+    /// Names the columns of the key in `raftctl sql`, one for each part of a tuple. They are not stored, so
+    /// any release can change them. The default is `key`, or `key0`, `key1` and so on.
+    pub const fn key_names(mut self, names: &'static [&'static str]) -> Table<K, V> {
+        self.key_names = names;
         self
     }
 }
@@ -156,6 +165,15 @@ mod sealed {
             false
         }
 
+        fn key_names(&self) -> &'static [&'static str] {
+            &[]
+        }
+
+        /// Returns the fields of the values, if these are structs.
+        fn fields(&self) -> Option<&'static [&'static str]> {
+            None
+        }
+
         fn as_index(&self) -> Option<&dyn AnyIndex> {
             None
         }
@@ -198,6 +216,14 @@ impl<K: Key, V: PartialEq + Serialize + DeserializeOwned> Declared for Table<K, 
 
     fn is_correctable(&self) -> bool {
         self.is_correctable
+    }
+
+    fn key_names(&self) -> &'static [&'static str] {
+        self.key_names
+    }
+
+    fn fields(&self) -> Option<&'static [&'static str]> {
+        fields::fields_of::<V>()
     }
 
     fn hash_row(&self, key: &[u8], value: &[u8]) -> Result<u64, StateMachineError> {
@@ -245,6 +271,11 @@ impl Schema {
                 return Err(format!("`Store::TABLES` has two tables named `{name}`; rename the new one"));
             }
             self.check_versions(*table, version)?;
+            let (names, parts): (usize, usize) =
+                (table.key_names().len(), table.types().0.column_names().len());
+            if names > 0 && names != parts {
+                return Err(format!("the number of `key_names` of `{name}` must be {parts}, as in its key"));
+            }
             if kind.is_queue() && !table.is_named_outbox() && earlier.of_kind(kind).is_some() {
                 let advice = match kind {
                     Kind::Outbox => "declare the new one of the two with `OutboxTable::named`",
@@ -292,6 +323,11 @@ impl Schema {
         self.0.iter().filter_map(|table| table.as_index())
     }
 
+    /// A sequence can share its name with a table.
+    pub(super) fn is_sequence(self, name: &str) -> bool {
+        self.0.iter().any(|table| table.identity() == (name, Kind::Sequence))
+    }
+
     pub(super) fn schedules(self) -> impl Iterator<Item = &'static str> {
         self.0.iter().map(|table| table.identity()).filter(|(_, kind)| *kind == Kind::Schedule).map(|it| it.0)
     }
@@ -323,7 +359,7 @@ impl Schema {
     }
 
     /// The application's decoder can also panic.
-    fn guarded_hash(self, key: &[u8], value: &[u8]) -> Result<u64, StoreError> {
+    pub(super) fn guarded_hash(self, key: &[u8], value: &[u8]) -> Result<u64, StoreError> {
         let hash = catch_unwind(AssertUnwindSafe(|| self.hash_row(key, value)));
         let name = || String::take_from(&mut &*key).unwrap_or_default();
         hash.unwrap_or_else(|_| Err(StoreError::undecodable(&name(), "its type has panicked")))

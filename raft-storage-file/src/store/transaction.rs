@@ -255,8 +255,11 @@ pub struct Transaction<'a> {
     /// Unix time in milliseconds. `None` where every node runs the application's code.
     pub(super) date: Option<u64>,
     /// While a plain entry calls `fire`, the value of each row before each change.
-    undo: Option<Vec<(Vec<u8>, Option<Vec<u8>>)>>,
+    undo: Option<Vec<OldRow>>,
 }
+
+/// A key, and its value if it had one.
+type OldRow = (Vec<u8>, Option<Vec<u8>>);
 
 /// Who writes a row.
 #[derive(Clone, Copy, PartialEq)]

@@ -195,7 +195,8 @@ impl Site {
     }
 
     pub(super) async fn reindex(&self) {
-        let reindex = Correction { table: "by_mail".to_owned(), ..correction(0, None, None) };
+        let mut reindex = correction(0, None, None);
+        reindex.rows[0].table = "by_mail".to_owned();
         assert_eq!(self.servers[&1].submit(reindex).await, Ok(Corrected::Done));
     }
 
@@ -217,5 +218,6 @@ impl Site {
 pub(super) fn correction(id: u32, old: Option<&User>, new: Option<&User>) -> Correction {
     let [old, new] = [old, new].map(|user| user.map(|it| Encoding::encode_row_value(it).unwrap().into()));
     let key = Encoding::encode_row_value(&id).unwrap().into();
-    Correction { version: 1, caller: String::new(), table: "users".to_owned(), key, old, new }
+    let row = raft_actor::internal::CorrectedRow { table: "users".to_owned(), key, old, new };
+    Correction { version: 1, caller: String::new(), rows: vec![row] }
 }

@@ -26,8 +26,8 @@ pub(crate) trait AnyMachine: Send {
     /// Keeps the answers until their entries are committed.
     fn execute_batch(&mut self, run: &mut Run<'_>) -> Result<(), StateMachineError>;
 
-    /// Returns the output that a run has kept for this committed entry. An error is not final before the entry
-    /// is applied, because a key or a session can have an earlier output.
+    /// Returns the output that a run has kept for this committed entry. An error is not final before the
+    /// entry is applied, because a key or a session can have an earlier output.
     fn take_output_of_run(&mut self, id: LogId) -> Option<&mut dyn AnyOutput>;
 
     /// Searches the kept outputs from `position` on, and advances it. Returns `None` if no entry has this

@@ -231,6 +231,11 @@ impl Replayer {
         guarded(|| self.executor().map_or(Ok(()), Executor::check_build))
     }
 
+    /// Returns the current value of a row in the store.
+    pub fn stored_row(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, StateMachineError> {
+        self.executor().ok_or("only a store has rows")?.stored_row(key)
+    }
+
     fn executor(&mut self) -> Option<&mut dyn Executor> {
         self.machine.backend().and_then(Backend::executor)
     }

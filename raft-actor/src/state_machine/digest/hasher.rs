@@ -38,7 +38,7 @@ fn is_empty(hash: u64) -> bool {
 /// Returns whether the items of an iterator come from a set or a hash map. serde presents them like those
 /// of a list, so only the name of the iterator tells. For other crates, its module does, as in `set::Iter`.
 fn is_unordered(iterator: &str) -> bool {
-    let source = iterator.split('<').find(|it| !it.starts_with("core::iter::")).unwrap_or_default();
+    let source: &str = source_of(iterator);
     // The names in the standard library can change with the compiler, so the compiler supplies them.
     let of_std = [
         type_name::<hash_set::Iter<'_, ()>>(),
@@ -53,6 +53,16 @@ fn is_unordered(iterator: &str) -> bool {
     let is_in = |module: &str| source.split("::").any(|it| it.trim_start_matches("hash_") == module);
     // The keys of a `BTreeMap` can order a list of its values.
     is_in("set") || is_in("map") && !is_in("btree")
+}
+
+/// Returns whether an iterator has the order of a hash table, which differs between equal values. The order
+/// of an `IndexMap` can be data.
+pub(in crate::state_machine) fn has_hash_order(iterator: &str) -> bool {
+    is_unordered(iterator) && source_of(iterator).contains("hash")
+}
+
+fn source_of(iterator: &str) -> &str {
+    iterator.split('<').find(|it| !it.starts_with("core::iter::")).unwrap_or_default()
 }
 
 /// Returns whether an iterator visits a list of the standard library. A temporary list can have the order of

@@ -31,14 +31,14 @@ pub enum Origin {
 /// [`recode`] for one type.
 pub type Recode = fn(&[u8], Origin) -> Result<Vec<u8>, Fault>;
 
-/// Decodes a value, and encodes it as this build does, without a mark.
+/// Decodes a value, and encodes it as this build does, without a mark. It sorts hash maps and hash sets.
 pub fn recode<T: Serialize + DeserializeOwned>(bytes: &[u8], origin: Origin) -> Result<Vec<u8>, Fault> {
     let value: T = match origin {
         Origin::Row => decode_state(bytes)?,
         Origin::Output(encoding) => encoding.decode(bytes).map_err(|error| Fault::at(&[], 0, error))?,
         Origin::Text => decode_edited(bytes)?,
     };
-    Ok(Encoder::new(DEPTH_MAX).encode(&value)?.bytes)
+    Ok(Encoder::new(DEPTH_MAX).sorting().encode(&value)?.bytes)
 }
 
 /// Does the same for the store. An imported row must decode to the value in its text.
@@ -48,7 +48,7 @@ pub fn recode_row<T: PartialEq + Serialize + DeserializeOwned>(
 ) -> Result<Vec<u8>, Fault> {
     let Origin::Text = origin else { return recode::<T>(bytes, origin) };
     let value: T = decode_edited(bytes)?;
-    let row = Encoder::new(DEPTH_MAX).encode(&value)?.bytes;
+    let row = Encoder::new(DEPTH_MAX).sorting().encode(&value)?.bytes;
     check_unchanged(&value, &decode_state(&row)?)?;
     Ok(row)
 }
@@ -74,7 +74,7 @@ fn decode_strictly<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, F
 
 /// Encodes a value so that exactly its sequences and maps have headers of five bytes.
 pub(crate) fn encode_marking_collections<T: Serialize>(value: &T) -> Result<Vec<u8>, Fault> {
-    Ok(Encoder::new(DEPTH_MAX).marking_collections().encode(value)?.bytes)
+    Ok(Encoder::new(DEPTH_MAX).marking_collections().sorting().encode(value)?.bytes)
 }
 
 /// Returns an output as a session stores it.

@@ -19,7 +19,7 @@ use super::{
     tokens::{I128, SOME_NULL, Token, Tokens, U128},
     too_deep,
 };
-use crate::state_machine::budget::spend;
+use crate::state_machine::{budget::spend, digest::has_hash_order};
 
 /// Receives an encoding in parts. No token spans two parts.
 pub(super) type Sink<'s> = &'s mut dyn FnMut(&[u8]) -> Result<(), Error>;
@@ -35,6 +35,8 @@ pub(super) struct Encoder<'s> {
     pub(super) data_keys: Option<HashSet<u64>>,
     /// Gives each sequence and map the longest header, which no tuple or struct has.
     marks_collections: bool,
+    /// Sorts the items of hash maps and hash sets. This excludes a sink and `empty_fields`.
+    sorts: bool,
     sink: Option<Sink<'s>>,
     /// The number of bytes that the sink has received.
     drained: u64,
@@ -79,6 +81,27 @@ impl<'s> Encoder<'s> {
 
     pub(super) fn marking_collections(self) -> Self {
         Encoder { marks_collections: true, ..self }
+    }
+
+    pub(super) fn sorting(self) -> Self {
+        Encoder { sorts: true, ..self }
+    }
+
+    /// Sorts the collection that was written last, which begins at `start`.
+    fn sort(&mut self, start: usize, iterator: &str) -> Result<(), Error> {
+        if !self.sorts || !has_hash_order(iterator) {
+            return Ok(());
+        }
+        let mut tokens: Tokens<'_> = Tokens(&self.bytes[start..]);
+        let is_map: bool = matches!(tokens.next()?, Token::Map(_));
+        let (first, mut items): (usize, Vec<[&[u8]; 2]>) = (self.bytes.len() - tokens.0.len(), Vec::new());
+        while !tokens.0.is_empty() {
+            items.push([tokens.value()?, if is_map { tokens.value()? } else { &[] }]);
+        }
+        items.sort_unstable();
+        let sorted: Vec<u8> = items.as_flattened().concat();
+        self.bytes[first..].copy_from_slice(&sorted);
+        Ok(())
     }
 
     pub(super) fn noting_data_keys(self) -> Self {
@@ -200,6 +223,10 @@ fn length(length: usize) -> Result<u32, Error> {
     u32::try_from(length).map_err(|_| Error::custom("a string or collection is longer than 4,294,967,295"))
 }
 
+fn exact((least, most): (usize, Option<usize>)) -> Option<usize> {
+    most.filter(|most| *most == least)
+}
+
 fn written<T, E: std::error::Error>(result: Result<T, E>) -> Result<(), Error> {
     result.map(drop).map_err(Error::custom)
 }
@@ -319,6 +346,25 @@ impl<'a, 's> Serializer for &'a mut Encoder<'s> {
 
     fn serialize_seq(self, count: Option<usize>) -> Result<Items<'a, 's>, Error> {
         self.begin_collection(false, count)
+    }
+
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, items: I) -> Result<(), Error> {
+        let (start, mut items) = (self.bytes.len(), items.into_iter());
+        let mut list: Items<'_, 's> = self.begin_collection(false, exact(items.size_hint()))?;
+        items.try_for_each(|item| list.item(&item))?;
+        list.finish()?;
+        self.sort(start, type_name::<I::IntoIter>())
+    }
+
+    fn collect_map<K: Serialize, V: Serialize, I: IntoIterator<Item = (K, V)>>(
+        self,
+        entries: I,
+    ) -> Result<(), Error> {
+        let (start, mut entries) = (self.bytes.len(), entries.into_iter());
+        let mut map: Items<'_, 's> = self.begin_collection(true, exact(entries.size_hint()))?;
+        entries.try_for_each(|(key, value)| ser::SerializeMap::serialize_entry(&mut map, &key, &value))?;
+        map.finish()?;
+        self.sort(start, type_name::<I::IntoIter>())
     }
 
     fn serialize_tuple(self, count: usize) -> Result<Items<'a, 's>, Error> {

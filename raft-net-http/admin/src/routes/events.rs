@@ -132,7 +132,7 @@ pub(crate) async fn send_own(
     patience: Duration,
 ) {
     let mut events = local.node.events(QUEUE_MAX);
-    let mut format = Format { local, clock: Clock::default(), sequence: 0 };
+    let mut format = Format { local, clock: Clock::at(events.now()), sequence: 0 };
     let mut history: Option<&History> = details.then_some(&*local.history);
     let (mut status_due, mut heartbeat_due) =
         (Instant::now() + STATUS_EVERY, Instant::now() + HEARTBEAT_EVERY);
@@ -143,7 +143,7 @@ pub(crate) async fn send_own(
         let piece = match timeout_at(due, events.next()).await {
             // The history follows the subscription, so that no event falls between the two.
             Ok(Some(event)) if let Some(history) = history.take() => {
-                format.clock = history.catch_up(event.sequence).await;
+                format.clock = history.catch_up(event.sequence).await.unwrap_or(format.clock);
                 earlier = history.events();
                 // The history of a stopped node ends with that stop, at its true time.
                 let is_told: bool = !matches!(event.change, EventKind::Current { .. }) && !earlier.is_empty();

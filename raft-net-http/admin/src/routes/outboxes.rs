@@ -59,9 +59,11 @@ pub(crate) async fn skip(target: Target, body: Bytes) -> Answer<Option<Vec<Strin
         (Some(key), None) => (vec![key], true),
         (None, Some(keys)) => (keys, false),
         _ => {
-            return Err(
-                ApiError::new(ErrorKind::Invalid, "the body needs the `key` of the event, or `keys`").into()
-            );
+            return Err(ApiError::new(
+                ErrorKind::Invalid,
+                "the body needs the `key` of the event, or `keys`",
+            )
+            .into());
         }
     };
     let survey = target.shared.survey(target.group).await;

@@ -40,7 +40,8 @@ const OVERVIEW_FILES: [(&str, &str, &str); 4] = [
 ];
 
 /// The page of the tables, and the files that only it loads.
-const TABLES_FILES: [(&str, &str, &str); 3] = [
+const TABLES_FILES: [(&str, &str, &str); 4] = [
+    ("/raft/texts.js", SCRIPT, include_str!("page/texts.js")),
     ("/raft/tables.html", HTML, include_str!("page/tables.html")),
     ("/raft/tables.css", STYLE, include_str!("page/tables.css")),
     ("/raft/tables.js", SCRIPT, include_str!("page/tables.js")),

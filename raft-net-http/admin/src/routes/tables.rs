@@ -1,15 +1,18 @@
 //! `/raft/v1/tables`: the tables of a store, their rows, and corrections. The node that gets a request serves
 //! it. Keys travel in bodies, because proxies log URLs.
 
+use std::convert::Infallible;
+
 use actix_web::{
-    HttpRequest,
+    HttpRequest, HttpResponse,
     web::{self, Bytes},
 };
+use futures_util::StreamExt;
 use raft_actor::internal::TableInfo;
 use raft_actor_protocol::{
-    ApiError, Cluster,
+    ApiError,
     error::ErrorKind,
-    internal::tables::{RowChanged, RowsPage},
+    internal::tables::{BatchChecked, EXPORT_TYPE, RowChanged, RowsPage},
 };
 use raft_net_http::internal::operator_of;
 use serde::de::DeserializeOwned;
@@ -28,10 +31,32 @@ pub(crate) async fn rows(target: Target, body: Bytes) -> Answer<RowsPage> {
     Ok(web::Json(tables(&target).await?.rows(required(&body)?).await?))
 }
 
-pub(crate) async fn correct(target: Target, request: HttpRequest, body: Bytes) -> Answer<RowChanged> {
-    let (tables, change) = (tables(&target).await?, required(&body)?);
-    check_versions(&target.judged().await?.state)?;
-    Ok(web::Json(tables.correct(change, operator_of(&request)).await?))
+pub(crate) async fn export(target: Target, request: HttpRequest) -> Result<HttpResponse, Failure> {
+    let query = web::Query::<Vec<(String, String)>>::from_query(request.query_string()).ok();
+    let query = query.filter(|pairs| pairs.iter().all(|(name, _)| name == "table"));
+    let query = query.ok_or_else(|| ApiError::new(ErrorKind::Invalid, "the query may only have `table`"))?;
+    let names: Vec<String> = query.into_inner().into_iter().map(|(_, table)| table).collect();
+    let lines = tables(&target).await?.export(names.clone()).await?;
+    tracing::info!(tables = ?names, caller = operator_of(&request), "an operator reads whole tables");
+    Ok(HttpResponse::Ok().content_type(EXPORT_TYPE).streaming(lines.map(Ok::<_, Infallible>)))
+}
+
+pub(crate) async fn check(target: Target, body: web::Payload) -> Answer<BatchChecked> {
+    let tables: &dyn Tables = tables(&target).await?;
+    Ok(web::Json(tables.check(corrections(tables, body).await?).await?))
+}
+
+pub(crate) async fn correct(target: Target, request: HttpRequest, body: web::Payload) -> Answer<RowChanged> {
+    let tables: &dyn Tables = tables(&target).await?;
+    Ok(web::Json(tables.correct(corrections(tables, body).await?, operator_of(&request)).await?))
+}
+
+/// The text of a row can be much larger than the command that has written it.
+async fn corrections<T: DeserializeOwned>(tables: &dyn Tables, body: web::Payload) -> Result<T, Failure> {
+    let message: &str = "the rows are too large; send fewer, or raise `command_bytes_max` on every node";
+    let body = body.to_bytes_limited(tables.body_bytes_max()).await;
+    let body = body.map_err(|_| ApiError::new(ErrorKind::TooLarge, message))?;
+    required(&body.map_err(|error| ApiError::new(ErrorKind::Invalid, error.to_string()))?)
 }
 
 async fn tables(target: &Target) -> Result<&dyn Tables, ApiError> {
@@ -47,22 +72,6 @@ async fn tables(target: &Target) -> Result<&dyn Tables, ApiError> {
         ErrorKind::Unsupported,
         "this service has no tables; only one from `store::builder` has them",
     ))
-}
-
-/// The log refuses the corrections of a newer build. This also refuses those that reach an older one.
-fn check_versions(Cluster { members, nodes, .. }: &Cluster) -> Result<(), ApiError> {
-    let mut statuses = nodes.values().filter_map(|node| node.status.as_ref());
-    match statuses.find(|it| it.version > members.version && !members.witnesses.contains(&it.id)) {
-        None => Ok(()),
-        Some(newer) => {
-            let message = format!(
-                "corrections are refused during an upgrade: node {} has version {}, but version {} is in \
-                 force; finish the upgrade, or return that node to the earlier build",
-                newer.id, newer.version, members.version
-            );
-            Err(ApiError::new(ErrorKind::Conflict, message))
-        }
-    }
 }
 
 fn required<T: DeserializeOwned>(body: &Bytes) -> Result<T, Failure> {

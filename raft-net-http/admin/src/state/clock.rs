@@ -36,18 +36,20 @@ impl Default for Moment {
     }
 }
 
-/// Converts the times of events.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Clock {
-    /// The time of the first event, on the clock of the node's runtime and on the wall clock.
-    began: Option<(Time, Moment)>,
-}
+/// Converts the times of events. It has one moment on the clock of the node's runtime, and on the wall clock.
+#[derive(Clone, Copy)]
+pub(crate) struct Clock(Time, Moment);
 
 impl Clock {
-    /// Returns the time of a new event in milliseconds since 1970.
-    pub(crate) fn unix(&mut self, time: Time) -> u64 {
-        let (began, at) = *self.began.get_or_insert_with(|| (time, Moment::now()));
-        at.unix() + u64::try_from(time.since(began).as_millis()).unwrap_or_default()
+    /// `now` must be a new reading. An event can have waited for any time.
+    pub(crate) fn at(now: Time) -> Clock {
+        Clock(now, Moment::now())
+    }
+
+    /// Returns the time of an event in milliseconds since 1970.
+    pub(crate) fn unix(self, time: Time) -> u64 {
+        let [later, earlier] = [time.since(self.0), self.0.since(time)].map(|it| it.as_millis() as u64);
+        (self.1.unix() + later).saturating_sub(earlier)
     }
 }
 
@@ -55,4 +57,17 @@ impl Clock {
 pub(crate) fn now() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn an_event_that_has_waited_keeps_its_time() {
+        let (event, clock) = (Time(0), Clock::at(Time(0).after(Duration::from_secs(2))));
+        assert_eq!(clock.1.unix - clock.unix(event), 2000);
+    }
 }

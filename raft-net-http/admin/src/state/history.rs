@@ -41,7 +41,7 @@ impl History {
         let history = self.clone();
         rt::spawn(async move {
             let mut events = node.events(QUEUE_MAX);
-            let mut clock = Clock::default();
+            let clock = Clock::at(events.now());
             while let Some(event) = events.next().await {
                 let (sequence, time) = (event.sequence, clock.unix(event.time));
                 history.push(ChangeEvent { sequence, time, node: event.node, change: event.change });
@@ -61,11 +61,11 @@ impl History {
 
     /// Waits until the history has the event with this sequence number. Returns its clock, so that an event
     /// has the same time in the history and in every stream that continues it.
-    pub(crate) async fn catch_up(&self, sequence: u64) -> Clock {
+    pub(crate) async fn catch_up(&self, sequence: u64) -> Option<Clock> {
         loop {
             match *self.lock() {
-                State { last: Some((last, clock)), .. } if last >= sequence => return clock,
-                State { is_recording: false, .. } => return Clock::default(),
+                State { last: Some((last, clock)), .. } if last >= sequence => return Some(clock),
+                State { is_recording: false, .. } => return None,
                 _ => {}
             }
             sleep(CATCH_UP_EVERY).await;

@@ -1,10 +1,11 @@
 //! The tables of a store, and the notices about them.
 
-use futures_util::future::LocalBoxFuture;
+use actix_web::web::Bytes;
+use futures_util::{future::LocalBoxFuture, stream::LocalBoxStream};
 use raft_actor::internal::{ProblemKind, TableInfo, TableState};
 use raft_actor_protocol::{
     ApiError,
-    internal::tables::{RowChange, RowChanged, RowsPage, RowsRequest},
+    internal::tables::{Batch, BatchChecked, RowChange, RowChanged, RowsPage, RowsRequest},
 };
 
 /// The store of this node. Only `raft-service` knows the types of its rows.
@@ -15,7 +16,19 @@ pub trait Tables: Send + Sync {
     /// Reads one page, with a linearizable read.
     fn rows(&self, request: RowsRequest) -> LocalBoxFuture<'_, Result<RowsPage, ApiError>>;
 
-    /// Changes a row through the log. `caller` names the operator's credential.
+    /// Returns the lines of an export with only these tables, from one linearizable view.
+    fn export(
+        &self,
+        tables: Vec<String>,
+    ) -> LocalBoxFuture<'_, Result<LocalBoxStream<'static, Bytes>, ApiError>>;
+
+    /// The limit for a request with corrections, which depends on the size of an entry.
+    fn body_bytes_max(&self) -> usize;
+
+    /// Compares lines with their rows, and changes nothing.
+    fn check(&self, batch: Batch) -> LocalBoxFuture<'_, Result<BatchChecked, ApiError>>;
+
+    /// Changes rows through the log. `caller` names the operator's credential.
     fn correct(&self, change: RowChange, caller: String) -> LocalBoxFuture<'_, Result<RowChanged, ApiError>>;
 }
 

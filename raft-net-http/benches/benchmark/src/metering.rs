@@ -10,10 +10,15 @@ pub const LAST_SUBJECT: &str = "the-last-event";
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     Record(Report),
-    Erase { tenant: String },
+    Erase {
+        tenant: String,
+    },
     Panic,
     /// Schedules these keys in as many seconds. Each adds a row when it is due.
-    Remind { keys: Range<u64>, seconds: u64 },
+    Remind {
+        keys: Range<u64>,
+        seconds: u64,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -52,7 +52,8 @@ pub struct Script {
 }
 
 impl Script {
-    pub const WRITE: Script = Script { events: 1, is_indexed: false, queue: None, has_words: false, reminds: false };
+    pub const WRITE: Script =
+        Script { events: 1, is_indexed: false, queue: None, has_words: false, reminds: false };
     pub const READ: Script = Script { events: 0, ..Script::WRITE };
 
     pub fn lua(self, retention: u64) -> String {

@@ -38,8 +38,8 @@ impl Operator {
         })
     }
 
-    /// Does the same as [`Operator::skip_event`] for several events, and returns the keys of those that it has
-    /// discarded.
+    /// Does the same as [`Operator::skip_event`] for several events, and returns the keys of those that it
+    /// has discarded.
     ///
     /// # Errors
     ///

@@ -71,14 +71,14 @@ fn words(key: &Value) -> String {
     }
 }
 
-fn cell(value: &Value) -> String {
+pub(crate) fn cell(value: &Value) -> String {
     match value.get("$int").unwrap_or(value) {
         Value::String(text) if !text.is_empty() => text.clone(),
         other => other.to_string(),
     }
 }
 
-fn shortened(mut text: String) -> String {
+pub(crate) fn shortened(mut text: String) -> String {
     if let Some((end, _)) = text.char_indices().nth(CELL_CHARS_MAX) {
         text.replace_range(end.., "…");
     }

@@ -128,6 +128,8 @@ struct Teller<'a> {
     lines: Vec<Line>,
     /// The latest term with a known leader.
     leader: Option<(Term, NodeId)>,
+    /// The terms whose leader it has named.
+    told: BTreeSet<Term>,
     /// The member list of each node.
     members: BTreeMap<NodeId, &'a Membership>,
     /// The nodes that do not respond, and the term whose leader has said so.
@@ -205,6 +207,9 @@ impl<'a> Teller<'a> {
     fn led(&mut self, fact: &Fact<'_>, leader: NodeId) {
         if self.leader.is_none_or(|(latest, _)| latest < fact.term) {
             self.elected(fact, leader);
+        } else if matches!(fact.kind, Kind::Won(_)) && self.told.insert(fact.term) {
+            // With clock skew, a short term can appear after the next one.
+            self.say(fact.time, format!("Node {leader} won term {}.", fact.term), None);
         }
         // A new leader reports nothing about a peer that it has never missed.
         if self.silent.get(&fact.node).is_some_and(|term| *term < fact.term) {
@@ -246,6 +251,7 @@ impl<'a> Teller<'a> {
         if let Some(alone) = own.flatten() {
             text += &format!(" The winner had no leader for {}.", span(alone));
         }
+        self.told.insert(term);
         let before = self.leader.replace((term, leader));
         let previous: Option<NodeId> = before.filter(|(last, _)| last.0 + 1 == term.0).map(|(_, it)| it);
         let lost_by: BTreeSet<NodeId> = std::mem::take(&mut self.lost_by);

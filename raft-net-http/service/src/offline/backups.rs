@@ -23,7 +23,7 @@ use super::{
 /// The newest version of the format of exports.
 pub(crate) const FORMAT: u32 = 5;
 
-/// Release 0.2.0 can still import data in which no key or session has stored a conflict.
+/// Release 0.2.0 can still import a state in memory in which no key or session has stored a conflict.
 const FORMAT_WITHOUT_CONFLICTS: u32 = 4;
 
 /// Release 0.1.6 can still import the data of a cluster that it has created.

@@ -2,7 +2,7 @@
 
 use raft_actor::{
     Encoding,
-    internal::{Corrected, Correction},
+    internal::{Corrected, CorrectedRow, Correction},
     sessions::{SessionId, SessionOutput},
 };
 
@@ -10,11 +10,11 @@ use super::packing::{object, pack};
 
 pub(super) const FIELD: &str = "correction";
 
-/// Returns the value of [`FIELD`].
-pub(super) fn packed(Correction { caller, table, key, old, new, .. }: &Correction) -> Vec<u8> {
-    let (caller, table) = (pack(caller), pack(table));
+/// Returns the value of [`FIELD`] for one row.
+pub(super) fn packed(caller: Option<&str>, CorrectedRow { table, key, old, new }: &CorrectedRow) -> Vec<u8> {
+    let (caller, table) = (caller.map(|it| pack(&it)), pack(table));
     object(&[
-        ("caller", Some(&caller)),
+        ("caller", caller.as_deref()),
         ("table", Some(&table)),
         ("key", Some(key)),
         ("old", old.as_deref()),
@@ -26,9 +26,10 @@ pub(super) fn packed(Correction { caller, table, key, old, new, .. }: &Correctio
 pub(crate) fn refusal(corrected: Corrected) -> Option<&'static str> {
     match corrected {
         Corrected::Done => None,
-        Corrected::Changed => Some("the row has changed since it was read"),
-        Corrected::Duplicate => Some("another row has the same key in a unique index"),
-        Corrected::Dropped => Some("the table was dropped"),
+        Corrected::Changed(_) => Some("the row has changed since it was read"),
+        Corrected::Duplicate(_) => Some("another row has the same key in a unique index"),
+        Corrected::Dropped(_) => Some("the table was dropped"),
+        Corrected::TooLarge => Some("the batch is too large for one entry"),
     }
 }
 

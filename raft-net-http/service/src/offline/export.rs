@@ -20,7 +20,7 @@ use super::{
     files::{Input, Output, Progress},
     is_output_redirected,
     lines::{Lines, inexact, pack, shown},
-    program::{Data, Program, State},
+    program::{Data, Form, Program, State},
     rows,
 };
 
@@ -56,17 +56,20 @@ fn write(program: &mut Program, source: Source, lines: &mut Lines<'_>) -> Result
     let Program { version, encoding, output, data, .. } = program;
     lines.has_plain_floats = true;
     let mut head: Option<Head> = Some(source.head);
+    #[cfg(feature = "redb")]
+    let stored_version: u32 = source.head.version;
     source.read(*version, &mut |mut part| {
         // Conflicts arise only in a store, whose backup has one part.
         if let Some(head) = head.take() {
-            let format: u32 = if has_conflict(&part.sessions) { FORMAT } else { head.format };
+            let format: u32 =
+                if head.form == Form::Store || has_conflict(&part.sessions) { FORMAT } else { head.format };
             lines.write(&[("export", &pack(&Head { format, ..head }))])?;
         }
         lines.shard = part.shard.map(|(shard, _)| shard);
         match data {
             Data::Memory(state) | Data::Shards(state, _) => write_state(&mut **state, &mut part, lines)?,
             #[cfg(feature = "redb")]
-            Data::Store(dump) => super::tables::export(*dump, part.state, lines)?,
+            Data::Store(dump) => super::tables::export(*dump, stored_version, part.state, lines)?,
         }
         write_sessions(&part.sessions, *encoding, *output, lines)
     })?;

@@ -1,19 +1,17 @@
 //! The lines of an export. Each is an object whose values are MessagePack here.
 
 use std::{
-    cell::Cell,
     collections::BTreeMap,
     fmt::Display,
-    io::{self, BufRead, BufReader, Read, Write},
+    io::{Read, Write},
     panic::catch_unwind,
 };
 
-use encoding_rs_io::DecodeReaderBytesBuilder;
 use raft_actor::{
     StateMachineError,
     internal::offline::{Fault, Origin, Recode, Token, Tokens, decode_edited, difference},
 };
-use raft_actor_client::printable;
+use raft_actor_client::{internal::read_objects, printable};
 use serde::{Serialize, de::DeserializeOwned};
 
 pub(super) use super::packing::pack;
@@ -189,78 +187,10 @@ pub(super) fn in_line<E: Display>(number: u64) -> impl Fn(E) -> StateMachineErro
     move |error| format!("line {number}: {error}").into()
 }
 
-/// Visits each object. It may span several lines, and the file may be UTF-16 or have a byte order mark.
-pub(super) fn read(file: impl Read, visit: &mut dyn FnMut(Line<'_>) -> Result<()>) -> Result<()> {
-    let text = DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(file);
-    let (mut text, mut line, mut done) = (BufReader::with_capacity(1 << 16, text), Vec::new(), 0);
-    let unreadable = |error: io::Error| format!("cannot read the file: {error}");
-    let mut visit = |number: u64, object: &[u8]| {
-        Line::new(number, object).and_then(|it| it.with_floats(&mut *visit)).map_err(in_line(number))
-    };
-    // serde_json reads a string much faster than a stream, so this loop runs while each line is an object.
-    while text.read_until(b'\n', &mut line).map_err(unreadable)? > 0
-        && let Some(Ok(Packed(object))) = str::from_utf8(&line).ok().map(Packed::parse)
-    {
-        done += 1;
-        visit(done, &object)?;
-        line.clear();
-    }
-    // The empty lines keep the numbers in serde_json's errors right.
-    let text = BufReader::new(io::repeat(b'\n').take(done).chain(line.as_slice()).chain(text));
-    let start: Cell<Option<u64>> = Cell::default();
-    let counted = Counted { text, line: 1, start: &start, character: Vec::new() };
-    for object in
-        super::packing::unlimited(serde_json::Deserializer::from_reader(counted)).into_iter::<Packed>()
-    {
-        let number = start.take().unwrap_or(1);
-        let Packed(object) = object.map_err(|error| match error.is_io() {
-            true => unreadable(error.into()),
-            false => format!("line {number} is not valid JSON: {error}"),
-        })?;
-        visit(number, &object)?;
-    }
-    Ok(())
-}
-
-/// Notes the line on which an object begins. serde_json reads one byte at a time, and none after an object.
-struct Counted<'a, R> {
-    text: BufReader<R>,
-    line: u64,
-    start: &'a Cell<Option<u64>>,
-    /// The bytes so far of an incomplete character.
-    character: Vec<u8>,
-}
-
-impl<R> Counted<'_, R> {
-    /// serde_json does not name the encoding as the cause. JSON has no zero bytes, but UTF-16 has.
-    fn check_encoding(&mut self, byte: u8) -> io::Result<()> {
-        self.character.push(byte);
-        match str::from_utf8(&self.character).map_err(|error| error.error_len()) {
-            Ok("\0") | Err(Some(_)) => {
-                let message = format!("line {} is not UTF-8; save the file as UTF-8", self.line);
-                return Err(io::Error::new(io::ErrorKind::InvalidData, message));
-            }
-            Ok(_) => self.character.clear(),
-            Err(None) => {}
-        }
-        Ok(())
-    }
-}
-
-impl<R: Read> Read for Counted<'_, R> {
-    #[inline]
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.text.read(buffer)?;
-        for byte in &buffer[..count] {
-            if !matches!(byte, 1..0x80) || !self.character.is_empty() {
-                self.check_encoding(*byte)?;
-            }
-            if *byte == b'\n' {
-                self.line += 1;
-            } else if self.start.get().is_none() && !byte.is_ascii_whitespace() {
-                self.start.set(Some(self.line));
-            }
-        }
-        Ok(count)
-    }
+/// Visits each object of a file.
+pub(super) fn read(mut file: impl Read, visit: &mut dyn FnMut(Line<'_>) -> Result<()>) -> Result<()> {
+    read_objects(&mut file, &mut |number, text| {
+        let Packed(object) = Packed::parse(text)?;
+        Ok(Line::new(number, &object).and_then(|it| it.with_floats(&mut *visit)).map_err(in_line(number)))
+    })
 }

@@ -40,17 +40,11 @@ pub(super) struct Packed(pub(super) Vec<u8>);
 
 impl Packed {
     pub(super) fn parse(text: &str) -> serde_json::Result<Packed> {
-        let mut from = unlimited(serde_json::Deserializer::from_str(text));
+        let mut from = serde_json::Deserializer::from_str(text);
+        // `Append` has a limit of its own.
+        from.disable_recursion_limit();
         Packed::deserialize(&mut from).and_then(|packed| from.end().map(|()| packed))
     }
-}
-
-/// Leaves the limit for the depth to [`Packed`].
-pub(super) fn unlimited<'a, R: serde_json::de::Read<'a>>(
-    mut from: serde_json::Deserializer<R>,
-) -> serde_json::Deserializer<R> {
-    from.disable_recursion_limit();
-    from
 }
 
 impl<'de> Deserialize<'de> for Packed {

@@ -1,9 +1,12 @@
 //! The subcommand `replay`.
 
 mod archive;
+#[cfg(feature = "redb")]
+mod changes;
 mod comparison;
 mod earlier;
 mod executed;
+mod indexes;
 mod listing;
 mod time;
 
@@ -28,7 +31,7 @@ use raft_storage_file::internal::{StoppedGroup, open_stopped, store_database};
 use tokio::runtime;
 
 pub(super) use self::archive::Refused;
-use self::{comparison::Comparison, listing::command_value, time::parse_time};
+use self::{comparison::Comparison, indexes::Indexes, listing::command_value, time::parse_time};
 use super::{
     Result,
     backups::{self, Content, Head, Source, saved},
@@ -72,6 +75,11 @@ pub(super) struct Options {
     /// store has the results. Otherwise, name the output of a replay by the earlier build
     #[arg(long, value_name = "FILE", conflicts_with = "out", num_args = 0..=1)]
     against: Option<Option<PathBuf>>,
+    /// Print only the rows that these entries of a store have changed, such as 170-174,180, as input for
+    /// `raftctl table undo`
+    #[arg(long, value_name = "INDEXES")]
+    #[arg(conflicts_with_all = ["out", "against", "new_version", "until", "until_time"])]
+    changes: Option<Indexes>,
 }
 
 pub(super) fn run(mut program: Program, options: &Options, out: &mut dyn Write) -> Result<String> {
@@ -88,7 +96,7 @@ pub(super) fn run(mut program: Program, options: &Options, out: &mut dyn Write) 
     }
     if !is_archive && !options.source.is_dir() {
         let input = Input::open(&options.source)?;
-        return match has_range || options.against.is_some() {
+        return match has_range || options.against.is_some() || options.changes.is_some() {
             true => Err("only a data directory has a log; name it first, and a backup with --from".into()),
             false => check_backup(&mut program, &input).map(|()| "this build can read the backup".to_owned()),
         };
@@ -102,36 +110,23 @@ pub(super) fn run(mut program: Program, options: &Options, out: &mut dyn Write) 
             "only the log of a store has results; pass --against the output of an earlier replay".into()
         );
     }
+    if form != Form::Store && options.changes.is_some() {
+        return Err("--changes needs a store, because no other log has rows".into());
+    }
     let comparison =
         options.against.as_ref().map(|it| Comparison::new(it.as_deref(), program.output_hash)).transpose()?;
     let lines = Some(Lines { sorts: true, ..Lines::new(out, false) });
-    let mut replay = Replay {
-        options,
-        form,
-        version,
-        output: None,
-        lines,
-        comparison,
-        commands: 0,
-        data,
-        has_plain: false,
-        lacks_check: false,
-    };
+    let mut replay = Replay { lines, comparison, ..Replay::new(options, form, version, data) };
     let summary: String = replay.source(files, has_range)?;
+    #[cfg(feature = "redb")]
+    if let (Some(changes), Some(Data::Store(dump)), Some(lines)) =
+        (replay.changes.take(), &replay.data, &mut replay.lines)
+    {
+        return Ok(format!("{summary}\n{}", changes.print(*dump, lines.out)?));
+    }
     let Replay { comparison, mut data, has_plain, lacks_check, .. } = replay;
     let mut again = |options: &Options| -> Result<()> {
-        let mut replay = Replay {
-            options,
-            form,
-            version,
-            output: None,
-            lines: None,
-            comparison: None,
-            commands: 0,
-            data: data.take(),
-            has_plain: false,
-            lacks_check: false,
-        };
+        let mut replay = Replay::new(options, form, version, data.take());
         replay.source(backup_files(&options.source)?, has_range)?;
         data = replay.data;
         Ok(())
@@ -170,12 +165,13 @@ impl Options {
     /// Returns the command with these options, without the name of the program.
     fn command(&self) -> String {
         let path = |path: &Option<PathBuf>| path.as_ref().map(|it| it.display().to_string());
-        let values: [(&str, Option<String>); 6] = [
+        let values: [(&str, Option<String>); 7] = [
             ("from", path(&self.from)),
             ("until", self.until.map(|it| it.to_string())),
             ("until-time", self.until_time.map(shown_time)),
             ("out", path(&self.out)),
             ("accept-build", self.accept_build.clone()),
+            ("changes", self.changes.as_ref().map(Indexes::to_string)),
             ("against", self.against.as_ref().and_then(path)),
         ];
         let values = values.into_iter().filter_map(|(name, it)| Some(format!(" --{name} {}", quoted(&it?))));
@@ -198,6 +194,8 @@ struct Replay<'a> {
     /// `None` in a further pass, which only checks this build.
     lines: Option<Lines<'a>>,
     comparison: Option<Comparison>,
+    #[cfg(feature = "redb")]
+    changes: Option<changes::Changes>,
     /// The applied commands of all groups so far.
     commands: u64,
     /// A state in memory serves only one replayer.
@@ -208,7 +206,25 @@ struct Replay<'a> {
     lacks_check: bool,
 }
 
-impl Replay<'_> {
+impl<'a> Replay<'a> {
+    /// Returns one that prints nothing.
+    fn new(options: &'a Options, form: Form, version: u32, data: Option<Data>) -> Replay<'a> {
+        Replay {
+            options,
+            form,
+            version,
+            output: None,
+            lines: None,
+            comparison: None,
+            #[cfg(feature = "redb")]
+            changes: options.changes.clone().map(changes::Changes::new),
+            commands: 0,
+            data,
+            has_plain: false,
+            lacks_check: false,
+        }
+    }
+
     fn source(&mut self, archive: Option<Files>, has_range: bool) -> Result<String> {
         match archive {
             Some(files) => self.archive(files),
@@ -455,13 +471,36 @@ impl Replay<'_> {
             while let Some(searched) = replayer.awaits_receipt(&entries).filter(|it| *it < end) {
                 replayer.look_ahead(&stored.log.read(searched.next(), end, READ_BYTES).await?);
             }
-            let result = replayer.apply(&entries, version, &mut |command| applied.push(command));
+            let result = self.apply_entries(replayer, &entries, version, &mut applied)?;
             commands += count_commands(&applied);
             applied.into_iter().try_for_each(|command| self.print(stored.group, None, command))?;
             result.map_err(explain)?;
             self.check_builds(replayer, &BTreeSet::new())?;
         }
         Ok(commands)
+    }
+
+    /// Adds the applied commands to `applied`. The outer error is that of `--changes`.
+    fn apply_entries<'e>(
+        &mut self,
+        replayer: &mut Replayer,
+        entries: &'e [Entry],
+        version: u32,
+        applied: &mut Vec<Replayed<'e>>,
+    ) -> Result<Result<(), ReplayFailure<'e>>> {
+        let is_listed =
+            |entry: &Entry| self.options.changes.as_ref().is_some_and(|it| it.contains(entry.id.index));
+        // The old values of a listed entry are those after all earlier ones.
+        for part in entries.chunk_by(|_, next| !is_listed(next)) {
+            #[cfg(feature = "redb")]
+            if let (Some(changes), Some(Data::Store(dump))) = (&mut self.changes, &self.data) {
+                part.iter().try_for_each(|entry| changes.note(*dump, replayer, entry))?;
+            }
+            if let Err(failure) = replayer.apply(part, version, &mut |command| applied.push(command)) {
+                return Ok(Err(failure));
+            }
+        }
+        Ok(Ok(()))
     }
 
     /// Any build can list logged rows, even if it could not serve them.
@@ -472,7 +511,7 @@ impl Replay<'_> {
     /// Prints the digest of the final state. The inner error says why this build can't serve that state.
     fn finish(&mut self, group: Option<GroupId>, replayer: &mut Replayer) -> Result<Result<()>> {
         self.lacks_check = replayer.contained().membership.logs_rows() && self.options.is_rehearsal();
-        if self.lacks_check {
+        if self.lacks_check || self.options.changes.is_some() {
             return Ok(Ok(()));
         }
         replayer.snapshot()?.map_or(Ok(()), |view| view(&mut io::sink()))?;

@@ -10,8 +10,21 @@ use super::{
     lines::{Line, Lines, in_field, in_line, inexact, pack, shown},
 };
 
-/// Writes a line for each row of a snapshot.
-pub(super) fn export(dump: Dump, snapshot: &mut dyn Read, lines: &mut Lines<'_>) -> Result<()> {
+/// Describes each table for `raftctl sql`.
+pub(super) fn write_columns(tables: &[TableTypes], lines: &mut Lines<'_>) -> Result<()> {
+    tables.iter().try_for_each(|table| {
+        let (key, fields) = table.columns();
+        lines.write(&[
+            ("columns", &pack(&table.name)),
+            ("key_names", &pack(&key)),
+            ("fields", &fields.map_or_else(|| pack(&()), |it| pack(&it))),
+        ])
+    })
+}
+
+/// Writes a line for each table and each row of a snapshot. `version` is that of the data.
+pub(super) fn export(dump: Dump, version: u32, snapshot: &mut dyn Read, lines: &mut Lines<'_>) -> Result<()> {
+    write_columns(&dump.tables(version), lines)?;
     dump.read(snapshot, &mut |item| match item {
         Item::Row(table, key, value) => write_row(table, key, value, lines),
         Item::Queue(name, (dropped, delivered)) => lines.write(&[
@@ -67,6 +80,8 @@ impl TableImport {
                 return Err(format!("the table `{name}` is not a feed or an outbox").into());
             }
             self.queues.insert(name, (line.get("dropped")?, line.get("delivered")?)).is_some()
+        } else if line.find("columns").is_some() {
+            return line.allow(&["columns", "key_names", "fields"]);
         } else {
             return self.add_row(line);
         };
@@ -90,13 +105,14 @@ impl TableImport {
         if let Some(line) = self.importer.first_repeated()? {
             return Err(in_line(line)("an earlier line has the same `table` and `key`"));
         }
-        self.importer.finish(version, &|name, first| match (self.queues.get(name), first) {
+        let numbers_of = |name: &str, first: Option<u64>| match (self.queues.get(name), first) {
             (Some((dropped, _)), Some(first)) if first <= *dropped => {
                 Err(format!("each event of \"{name}\" needs a higher key than `dropped`").into())
             }
             // Without it, the outbox would deliver all its events again.
             (None, Some(_)) => Err(format!("the line with the `queue` \"{name}\" is missing").into()),
             (numbers, _) => Ok(numbers.copied()),
-        })
+        };
+        self.importer.finish(version, &numbers_of, shown)
     }
 }

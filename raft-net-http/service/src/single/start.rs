@@ -123,7 +123,7 @@ pub(crate) struct SingleSetup<S, M: BatchStateMachine> {
     /// Returns a notice about the data that this build can't reach.
     pub(crate) unlisted_tables: fn(&M) -> Option<String>,
     /// Lets operators see and correct the rows of a store.
-    pub(crate) serve_tables: fn(&Admin, &Node<Sessions<M>>, SharedMonitor, usize),
+    pub(crate) serve_tables: fn(&Admin, &Node<Sessions<M>>, SharedMonitor),
     steps: Vec<Step<M>>,
     has_storage: bool,
     has_snapshots: bool,
@@ -171,7 +171,7 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
             program,
             initial_state: None,
             unlisted_tables: |_| None,
-            serve_tables: |_, _, _, _| {},
+            serve_tables: |_, _, _| {},
             steps: Vec::new(),
             has_storage: false,
             has_snapshots: false,
@@ -259,8 +259,7 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         let mut service = Service::new(node, self.setup.state, settings, self.parts.http_addresses);
         if let Some(database) = database {
             form::record_store(&service.settings().data);
-            let entry_bytes_max = service.settings().raft.entry_bytes_max() as usize;
-            (self.setup.serve_tables)(service.admin(), service.node(), database.clone(), entry_bytes_max);
+            (self.setup.serve_tables)(service.admin(), service.node(), database.clone());
             let alarm = |message: String| ProblemKind::NoSpaceForCopy.alarm(message);
             service = service.with_alarms(move || ready(Vec::from_iter(database.space_warning().map(alarm))));
         }

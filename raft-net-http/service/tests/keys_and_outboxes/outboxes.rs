@@ -38,7 +38,8 @@ fn an_operator_sees_and_steers_a_stuck_outbox_while_the_other_one_flows() {
         assert!(refusal("letters", &events[0].key).contains("no node delivers"));
         eventually(|| {
             let _ = site.operator(2).skip_event("mails", &events[0].key);
-            site.operator(2).waiting_events("mails").ok().filter(|left| left[..] == events[1..])
+            let left = site.operator(2).waiting_events("mails").ok()?;
+            left.iter().map(|it| &it.key).eq(events[1..].iter().map(|it| &it.key)).then_some(())
         });
         assert_eq!(pay(&site, 7), "28", "a retryable output has not used up the key");
 

@@ -173,7 +173,8 @@ async fn an_export_names_what_it_cannot_keep() {
     let text = export(empty(), Any(deep)).unwrap();
     let import = |text: &str| Folder::new().import(Service::builder(Any::<Value>::default()), text, "deep");
     import(&text).unwrap();
-    assert_refused(import(&text.replacen(r#"{"$map""#, &"[".repeat(100_000), 1)), &["1500 levels"]);
+    let deeper = format!(r#"{{"deep":{}{},"$map""#, "[".repeat(100_000), "]".repeat(100_000));
+    assert_refused(import(&text.replacen(r#"{"$map""#, &deeper, 1)), &["1500 levels"]);
     assert_refused(export(empty(), Hidden { secret: 7 }), &["`snapshot` writes something", "--lossy"]);
     export(empty(), Hidden { secret: 0 }).unwrap();
     let text = export(empty(), Any((u64::MAX, 0.1_f32, "\u{1b}\u{9b}é".to_owned(), -f64::NAN))).unwrap();

@@ -335,12 +335,12 @@ async fn a_backup_from_either_side_of_the_switch_restores() {
 }
 
 #[tokio::test]
-async fn an_export_has_format_5_only_if_it_has_a_conflict() {
+async fn an_export_has_format_5_for_a_store_and_for_a_conflict() {
     let (folder, text, program) = (Folder::new(), include_str!("store-5.jsonl"), store::builder::<Disk>);
     let again = |text: &str, name| program().run(&["export", &folder.import(program(), text, name).unwrap()]);
     assert_eq!(again(text, "conflict").unwrap(), text);
     let skipped = text.replace(r#""conflict""#, r#""skipped""#);
-    assert_eq!(again(&skipped, "skipped").unwrap(), skipped.replace(r#""format":5"#, r#""format":4"#));
+    assert_eq!(again(&skipped, "skipped").unwrap(), skipped);
 
     let conversion = raft_service::Conversion::from_store::<Disk>(folder.path("conflict")).unwrap();
     let effects = conversion.0.outbox(EFFECTS).unwrap();

@@ -53,6 +53,14 @@ fn variants(text: &str) -> Vec<Vec<u8>> {
         .collect()
 }
 
+/// Turns the export of a store into format 5.
+fn with_columns(export: &str) -> String {
+    let columns = include_str!("store-5.jsonl").split_inclusive('\n').filter(|it| it.contains("columns"));
+    let (head, rest) = export.split_once('\n').unwrap();
+    let head = head.replace(r#""format":3"#, r#""format":5"#).replace(r#""format":4"#, r#""format":5"#);
+    format!("{head}\n{}{rest}", String::from_iter(columns))
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_export_of_format_4_keeps_the_origin() {
     let with_origin = |text: &str| {
@@ -64,7 +72,7 @@ async fn an_export_of_format_4_keeps_the_origin() {
     };
     let [memory, stored] = [MEMORY_2, STORE_2].map(with_origin);
     assert_eq!(again(house::<Price>, &memory).unwrap(), memory);
-    assert_eq!(again(store::builder::<Disk>, &stored).unwrap(), stored);
+    assert_eq!(again(store::builder::<Disk>, &stored).unwrap(), with_columns(&stored));
     starts(house::<Price>, &memory, "9-00ab456789abcdef").await;
     starts(store::builder::<Disk>, &stored, "9-00ab456789abcdef").await;
 }
@@ -80,7 +88,7 @@ fn an_import_reads_a_file_however_it_was_saved() {
     [variants(STORE), variants(STORE_2)]
         .concat()
         .iter()
-        .for_each(|text| assert_eq!(again(store::builder::<Disk>, text).unwrap(), stored));
+        .for_each(|text| assert_eq!(again(store::builder::<Disk>, text).unwrap(), with_columns(&stored)));
 }
 
 #[test]

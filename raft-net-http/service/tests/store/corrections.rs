@@ -14,7 +14,7 @@ use raft_service::{
     raft_actor::{
         Config, Encoding, LogId, LogIndex, Membership, Node, NodeId, Sessions, Term, WriteError,
         entry::{Entry, LogWrite, Payload},
-        internal::{Corrected, Correction, SharedMonitor, TableState, execution::Executed},
+        internal::{Corrected, CorrectedRow, Correction, SharedMonitor, TableState, execution::Executed},
         runtime::{SharedRuntime, sleep},
         sessions::{SessionCommand, SessionId, SessionOutput},
         storage::LogStorage,
@@ -212,7 +212,8 @@ fn correction<V: Serialize>(
 ) -> Correction {
     let packed = |value: Option<&V>| value.map(|it| Encoding::encode_row_value(it).unwrap().into());
     let (caller, key) = ("token 0123".to_owned(), Encoding::encode_row_value(&key).unwrap().into());
-    Correction { version, caller, table: table.to_owned(), key, old: packed(old), new: packed(new) }
+    let row = CorrectedRow { table: table.to_owned(), key, old: packed(old), new: packed(new) };
+    Correction { version, caller, rows: vec![row] }
 }
 
 fn note(version: u32, old: Option<bool>, new: Option<bool>) -> Correction {
@@ -256,9 +257,22 @@ fn a_correction_and_its_replies_have_the_released_bytes_before_and_after_the_swi
                 }
             }
         }
+        let rows = [note(1, None, Some(true)).rows, note(1, Some(false), None).rows].concat();
+        let (index, corrected) =
+            site.node(1).submit(Correction { rows, ..note(1, None, None) }).await.unwrap();
+        let entry: Entry =
+            site.disks[&1].0.state().tail.iter().find(|it| it.id.index == index).cloned().unwrap();
+        let Executed { request, output, rows, .. } = Executed::of(&entry).unwrap();
+        let bytes = b"\x04\x09\x01\x0atoken 0123\x02\
+                      \x05notes\x01\x09\x00\x01\x01\xc3\x05notes\x01\x09\x01\x01\xc2\x00";
+        assert_eq!(
+            (corrected, request, output, rows),
+            (Corrected::Changed(1), &bytes[..], &[1][..], &[][..])
+        );
     });
-    let replies = [0, 1, 2, 3, 4].map(|it| Corrected::of_reply(&SessionOutput::<()>::Opened(SessionId(it))));
-    let known = [Corrected::Done, Corrected::Changed, Corrected::Duplicate, Corrected::Dropped].map(Some);
+    let replies = [0, 1, 2, 3, 5].map(|it| Corrected::of_reply(&SessionOutput::<()>::Opened(SessionId(it))));
+    let known =
+        [Corrected::Done, Corrected::Changed(0), Corrected::Duplicate(0), Corrected::Dropped(0)].map(Some);
     assert_eq!((&replies[..4], replies[4]), (&known[..], None));
 }
 
@@ -274,7 +288,7 @@ fn each_node_logs_the_caller_of_a_correction_but_not_its_data() {
         let user = User { email: "secret".to_owned(), ..User::default() };
         let added: Correction = correction(1, "users", 987_654_321, None, Some(&user));
         let (index, _) = site.node(2).submit(added.clone()).await.unwrap();
-        assert_eq!(site.node(2).submit(added).await.unwrap().1, Corrected::Changed);
+        assert_eq!(site.node(2).submit(added).await.unwrap().1, Corrected::Changed(0));
         site.wait(1000).await;
         let log: String = fs::read_to_string(file.path()).unwrap();
         let line = format!("corrected a row index={index} table=\"users\" caller=\"token 0123\"\n");
@@ -303,9 +317,9 @@ fn a_correction_needs_its_version_its_types_and_its_table() {
         }
         assert_eq!(
             site.edit(1, 0, |user| user.email = "1@example.org".into()).await,
-            Ok(Corrected::Duplicate)
+            Ok(Corrected::Duplicate(0))
         );
-        assert_eq!(site.node(1).submit(note(2, None, Some(true))).await.unwrap().1, Corrected::Dropped);
+        assert_eq!(site.node(1).submit(note(2, None, Some(true))).await.unwrap().1, Corrected::Dropped(0));
     });
 }
 
@@ -366,7 +380,7 @@ fn replicas_stay_equal_while_corrections_meet_crashes_snapshots_and_a_new_index(
                 *done += count(Corrected::Done);
                 *unknown += u64::from(results.contains(&Err(WriteError::Unknown)) || crashes.is_some());
                 while_filling += count(Corrected::Done) * u64::from(is_filling);
-                conflicts += count(Corrected::Changed);
+                conflicts += count(Corrected::Changed(0));
                 match (crashes, version) {
                     (Some(node), 1) => site.start::<1>(node).await,
                     (Some(node), _) => site.start::<2>(node).await,

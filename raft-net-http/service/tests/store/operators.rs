@@ -1,7 +1,11 @@
 //! `raftctl table` and its routes, with real services.
 
+mod bulk;
 mod metering;
 mod page;
+mod sql;
+mod stock;
+mod values;
 
 use std::{fs, path::Path, sync::atomic::Ordering::SeqCst};
 
@@ -92,7 +96,7 @@ fn pages_are_bounded_and_raftctl_follows_them() {
     }
     assert_eq!(page(json!({ "table": "events" })).json()["lines"].as_array().unwrap().len(), 4);
     site.write(json!({ "Record": ["large", 1, "x".repeat(1_100_000)] }));
-    assert!(site.table("set events large 1 --field units=1").unwrap_err().contains("`command_bytes_max`"));
+    site.table("set events large 1 --field units=1").unwrap();
     for (body, cause) in [
         (json!({ "table": "users", "limit": 1001 }), "`limit` must be from 1 to 1000"),
         (json!({ "table": "users", "limit": 0 }), "`limit` must be from 1 to 1000"),
@@ -152,10 +156,8 @@ fn a_correction_fails_if_the_row_has_changed_since_it_was_read() {
     site.table("delete events acme 7").unwrap();
     assert_eq!(site.table("get by_subject acme y").unwrap(), "");
     let error: String = site.feed("put", &format!("{read}\n{read}")).unwrap_err();
-    assert!(
-        error.starts_with("4: ") && error.ends_with("this is line 3; 1 of 2 corrections are done"),
-        "{error}"
-    );
+    assert!(error.starts_with("1: line 3: another line changes this row first"), "{error}");
+    site.feed("put", &read).unwrap();
     assert_eq!(site.table("get by_subject acme y").unwrap(), read);
 }
 
@@ -176,8 +178,8 @@ fn bad_input_names_its_cause_and_changes_no_row() {
         ("delete events acme 9", "`events` has no row with this key"),
         ("delete totals acme", "`totals` is not correctable; the program must declare it"),
         ("delete by_subject acme x acme 8", "an index follows its table, `events`"),
-        ("set ids --value 1", "no sequence is"),
-        ("delete news 1", "no feed is"),
+        ("set ids --value 1", "a sequence can only rise"),
+        ("delete news 1", "only commands can change the events of this feed"),
         ("set events acme 7 --field subject=a --field units=12abc", "in `units`: "),
         ("set events acme 7 --field units=-1", "in `units`: "),
         ("set events acme 7 --field place.town=Ulm", "town"),
@@ -190,7 +192,7 @@ fn bad_input_names_its_cause_and_changes_no_row() {
     let user = |value: &str| format!(r#"{{"table":"users","key":1,"value":{value}}}"#);
     for (command, input, cause) in [
         ("put", String::new(), "the input is empty"),
-        ("put", user("\"a\"") + "{", "the input is not valid JSON"),
+        ("put", user("\"a\"") + "{", "line 1 is not valid JSON"),
         ("put", "[]".to_owned(), "this is not an object"),
         ("put", user("1"), "in `value`: "),
         ("put", user("\"a\",\"new\":1"), "the field `new` is unknown"),
@@ -212,7 +214,8 @@ fn corrections_survive_a_restart_and_replay_shows_and_undoes_them() {
     let before: String = site.table("get events").unwrap();
     let changes = ["set events acme 7 --field subject=z", "delete events acme 7", "delete events acme -1"];
     let printed: String = changes.map(|it| site.table(it).unwrap()).concat();
-    site.feed("put", &FIRST_EVENT.replace("-1", "8")).unwrap_err();
+    let put: String = json!({ "put": FIRST_EVENT.replace("-1", "8") }).to_string();
+    assert_eq!(exchange(connect(&site.address(1)), "POST /raft/v1/tables/correct", &[], &put).status, 409);
     let after: String = site.table("get events").unwrap();
     (1..=3).for_each(|id| site.cluster.kill(id));
     let replay: String = offline(&["replay", &site.data]);
@@ -231,12 +234,12 @@ fn corrections_survive_a_restart_and_replay_shows_and_undoes_them() {
     assert!(site.feed("undo", refused).unwrap_err().contains("this correction has changed nothing"));
     site.feed("undo", &done).unwrap();
     assert_eq!(site.table("get events").unwrap(), before);
-    site.feed("undo", &done).unwrap_err();
+    assert_eq!(site.feed("undo", &done).unwrap(), "");
     site.raftctl(&["compare"]).unwrap();
 }
 
 #[test]
-fn an_upgrade_refuses_corrections_and_the_status_follows_its_new_unique_index() {
+fn an_upgrade_refuses_the_corrections_of_the_new_build_and_the_status_follows_its_new_unique_index() {
     let mut site = Site::start(|_| {});
     // Three users share the first email, so the first page of duplicates ends inside a pair.
     site.write(json!({ "Register": [0, 1100, 0] }));
@@ -244,10 +247,9 @@ fn an_upgrade_refuses_corrections_and_the_status_follows_its_new_unique_index() 
     site.write(json!({ "Register": [5000, 1, 5000] }));
     site.write(json!({ "Record": ["acme", 1, "x"] }));
     site.upgrade(3);
-    for node in [1, 3] {
-        let error = raftctl(&site.address(node), &["table", "delete", "users", "1"]).unwrap_err();
-        assert!(error.to_string().contains("refused during an upgrade: node 3 has version 2"), "{error}");
-    }
+    let error = raftctl(&site.address(3), &["table", "delete", "users", "1"]).unwrap_err();
+    assert!(error.to_string().contains("version 2"), "{error}");
+    site.table("set events acme 1 --field subject=y").unwrap();
     let error = raftctl(&site.address(3), &["table", "get", "by_email"]).unwrap_err();
     assert!(error.to_string().contains("the index `by_email` is not filled yet"), "{error}");
     site.upgrade(2);
@@ -293,7 +295,7 @@ fn only_an_operator_sees_or_changes_rows_and_the_entry_names_the_credential() {
     run("client", r#"write {"Register":[0,2,0]}"#).unwrap();
     for role in ["viewer", "client"] {
         assert!(run(role, "table").unwrap().contains("by_subject"));
-        for arguments in ["table get users", "table delete users 0"] {
+        for arguments in ["table get users", "table delete users 0", "sql select(1)"] {
             let error: String = run(role, arguments).unwrap_err().to_string();
             assert!(error.contains("this request needs the role operator"), "{role}: {error}");
         }

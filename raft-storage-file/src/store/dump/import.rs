@@ -1,11 +1,6 @@
 //! Collects the rows of an export. A temporary database sorts them, so they need not fit in memory.
 
-use std::{
-    io::{self, Write},
-    mem,
-    path::Path,
-    sync::Arc,
-};
+use std::{mem, path::Path, sync::Arc};
 
 use raft_actor::{
     ClusterTime, Encoding, SnapshotView,
@@ -15,10 +10,11 @@ use raft_actor::{
 use super::{Dump, Result};
 use crate::{
     store::{
+        browse::{Selected, Selection},
         capacities::Capacities,
         database::Database,
         key::{after, row_key},
-        transaction::Transaction,
+        transaction::{Transaction, View},
     },
     store_format::Row,
 };
@@ -98,8 +94,14 @@ impl Importer {
         )
     }
 
-    /// Writes the heads of the queues and the indexes of this version, and returns the snapshot.
-    pub fn finish(mut self, version: u32, numbers_of: QueueNumbers<'_>) -> Result<SnapshotView> {
+    /// Writes the heads of the queues and the indexes of this version, and returns the snapshot. `show`
+    /// formats the key of a row for an error.
+    pub fn finish(
+        mut self,
+        version: u32,
+        numbers_of: QueueNumbers<'_>,
+        show: fn(&[u8]) -> String,
+    ) -> Result<SnapshotView> {
         if !self.rows.is_empty() {
             self.store()?;
         }
@@ -122,8 +124,41 @@ impl Importer {
         )?;
         schema.schedules().try_for_each(|name| order_keys(self.dump, &self.database, name))?;
         while take_steps(self.dump, &self.database, STEP_BYTES.div_ceil(self.row_bytes_max))? {}
+        refuse_duplicates(&View::frozen(&self.database, schema)?, show)?;
         self.dump.snapshot(&self.database)
     }
+}
+
+/// With a duplicate, a unique index would serve no read after the restore.
+fn refuse_duplicates(tables: &View<'_>, show: fn(&[u8]) -> String) -> Result<()> {
+    let Some((name, head)) = tables.catalog()?.indexes.iter().find(|(_, head)| head.duplicates > 0) else {
+        return Ok(());
+    };
+    let mut selection = Selection {
+        name: name.clone(),
+        prefix: Vec::new(),
+        only_duplicates: true,
+        only_faulty: false,
+        entry_bytes_max: usize::MAX,
+        after: None,
+        limit: 1,
+    };
+    let mut keys: Vec<String> = Vec::new();
+    while let Ok(Selected { rows, next, .. }) = tables.select(&selection) {
+        keys.extend(rows.iter().map(|(key, _)| show(key)));
+        selection.after = next;
+        if keys.len() == 2 || selection.after.is_none() {
+            break;
+        }
+    }
+    Err(format!(
+        "the rows {} of the table `{}` have the same key in the unique index `{name}`; change or remove one \
+         of them (duplicates in this index: {})",
+        keys.join(" and "),
+        head.table,
+        head.duplicates
+    )
+    .into())
 }
 
 /// Sorts the keys of a schedule by their dates.
@@ -155,15 +190,7 @@ fn take_steps(dump: Dump, database: &Arc<Database>, step_rows: usize) -> Result<
     let steps = |tables: &mut Transaction<'_>| {
         (0..BATCH_ROWS.div_ceil(step_rows))
             .try_for_each(|_| tables.step(ClusterTime(0), step_rows, usize::MAX))?;
-        let catalog = tables.catalog()?;
-        has_more = catalog.next_step().is_some();
-        for (name, head) in catalog.indexes.iter().filter(|(_, head)| !has_more && head.duplicates > 0) {
-            let count: u64 = head.duplicates;
-            let _ = writeln!(
-                io::stderr(),
-                "warning: the unique index `{name}` has {count} duplicates, so it is not ready"
-            );
-        }
+        has_more = tables.catalog()?.next_step().is_some();
         Ok(())
     };
     dump.write(database, Box::new(steps)).map(|()| has_more)

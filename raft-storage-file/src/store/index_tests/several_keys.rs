@@ -22,7 +22,8 @@ crate::store::tables! {
     const NOTES: Table<u16, Tags> = Table::new("notes");
     const BY_DIGIT: Index<u16, Tags, u16> =
         NOTES.multi_index("by_digit", |_, tags| tags.iter().map(|it| it % 10).collect()).until(3);
-    const BY_TAG: Index<u16, Tags, u16> = NOTES.multi_index("by_tag", |_, tags| tags.clone()).unique().since(2);
+    const BY_TAG: Index<u16, Tags, u16> =
+        NOTES.multi_index("by_tag", |_, tags| tags.clone()).unique().since(2);
 }
 
 struct Notes;
@@ -56,7 +57,8 @@ fn pairs(model: &Model, key: fn(u16) -> u16) -> BTreeSet<(u16, u16)> {
 fn compare(view: &View, model: &Model) -> [bool; 2] {
     view.raw_scan(&[], None).unwrap().flatten().for_each(|(key, value)| view.check(&key, &value).unwrap());
     assert_eq!(view.misfits().describe(), None);
-    let keys: [(_, fn(u16) -> u16); 2] = [(BY_DIGIT, |tag| tag % 10), (BY_TAG, |tag| tag)];
+    type Key = fn(u16) -> u16;
+    let keys: [(_, Key); 2] = [(BY_DIGIT, |tag| tag % 10), (BY_TAG, |tag| tag)];
     keys.map(|(index, key)| {
         let Ok(scan) = view.index(index).unwrap() else { return false };
         let expected = pairs(model, key).into_iter().map(|(_, id)| (id, model[&id].clone()));
@@ -92,7 +94,9 @@ fn such_an_index_equals_its_model_through_writes_fills_drops_and_imports() {
                 refusals += 1;
             }
             match now {
-                300 => store.restore(&mut &*exported_and_imported::<Notes>(&snapshot(&store), 1)).unwrap(),
+                300 => store
+                    .restore(&mut &*exported_and_imported::<Notes>(&snapshot(&store), 1).unwrap())
+                    .unwrap(),
                 _ if now % 115 == 0 => _ = compare(&store.view(), &model),
                 _ => {}
             }

@@ -99,6 +99,10 @@ impl<S: Store> Executor for StoreMachine<S> {
         self.offline().check(self.latest.is_switched)
     }
 
+    fn stored_row(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, StateMachineError> {
+        Ok(self.new_view().get_raw(key)?)
+    }
+
     fn begin_rehearsal(&mut self) -> Result<(), StateMachineError> {
         self.offline().begin_rehearsal()
     }

@@ -45,35 +45,48 @@ const questions = {
 };
 
 /** The kind of the open question, and whether its change is on the way. */
-const asked = { kind: null, isSending: false };
+let asked = { kind: null, isSending: false };
+
+/** A request can't be recalled, so nothing may offer to cancel it. */
+const showProgress = () => {
+  $('yes').disabled = asked.isSending;
+  say($('no'), asked.isSending || asked.wasSent ? 'Close' : 'Cancel');
+  say($('progress'), asked.isSending ? 'The request is on its way. Closing this dialog does not stop the change.' : '');
+};
 
 /** Asks before something is changed. */
 export const ask = (kind, ...about) => {
   if ($('ask').open) return;
   const { title, effect, yes, fields = [], send } = questions[kind](...about);
-  Object.assign(asked, { kind, isSending: false });
+  const own = asked = { kind, isSending: false };
   say($('question'), title); say($('effect'), effect); say($('yes'), yes);
   $('fields').replaceChildren(...fields);
   $('refusal').hidden = true;
-  $('yes').disabled = false;
+  showProgress();
   $('form').onsubmit = async event => {
     if (event.submitter?.value !== 'yes') return;
     event.preventDefault();
-    $('yes').disabled = asked.isSending = true;
-    try {
-      await send(Object.fromEntries(new FormData($('form'))));
-      $('ask').close('done');
-    } catch (error) {
-      say($('refusal'), error.message);
-      $('refusal').hidden = false;
-    }
-    $('yes').disabled = asked.isSending = false;
+    own.isSending = own.wasSent = true;
+    showProgress();
+    const error = await Promise.try(send, Object.fromEntries(new FormData($('form')))).then(() => null, error => error);
+    // Another question can be open by now.
+    if (own !== asked) return;
+    own.isSending = false;
+    showProgress();
+    if (!error) return $('ask').close('done');
+    say($('refusal'), error instanceof TypeError ? 'The node has not responded. It may still make the change.' : error.message);
+    $('refusal').hidden = false;
     if ($('ask').open) focus();
   };
   const focus = () => ($('fields').querySelector('input') ?? $('yes')).focus();
   $('ask').returnValue = '';
   $('ask').showModal();
   focus();
+};
+
+/** A change that is sent without a connection can take effect much later. */
+export const noteConnection = isLost => {
+  if (['snapshots', 'add'].includes(asked.kind)) $('yes').disabled = isLost || asked.isSending;
 };
 
 /** The actions of the selected node, as the node has described them last. */

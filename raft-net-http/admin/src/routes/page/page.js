@@ -1,7 +1,7 @@
 // Shows the state of a cluster, and lets an operator change it. All sentences about the cluster come from the node.
 import { mark, sample, showCurves } from './curves.js';
 import { $, clock, frameworkVersion, html, number, say, withCode } from './dom.js';
-import { ask, nodeActions } from './actions.js';
+import { ask, nodeActions, noteConnection } from './actions.js';
 import { keepFocus } from './focus.js';
 import { entriesPerBlock, showLogs } from './log.js';
 import { showOutboxes } from './outboxes.js';
@@ -65,6 +65,7 @@ const showVerdict = () => {
   say($('from'), from);
   document.title = `${headline} ${$('cluster').textContent}`;
   for (const id of ['snapshots', 'add', 'kill', 'pause']) $(id).disabled = Boolean(view.lost);
+  noteConnection(Boolean(view.lost));
 };
 
 const showGroups = ({ groups }) => {
@@ -82,8 +83,8 @@ const showOne = () => {
   if (!node) return;
   const status = view.nodes.get(id)?.status, peer = view.nodes.get(String(view.words.leader))?.status.peers[id];
   say($('one-name'), view.lost ? `Node ${id} at ${clock(view.at)}` : `Node ${id}`);
-  const role = node.role && node.role[0].toUpperCase() + node.role.slice(1);
-  say($('one-state'), [role, node.state].filter(Boolean).join(', ') + (node.note ? `: ${node.note}` : '.'));
+  const state = [node.role, node.state].filter(Boolean).join(', ') + (node.note ? `: ${node.note}` : '.');
+  say($('one-state'), state[0].toUpperCase() + state.slice(1));
   const facts = {
     Address: node.address,
     Framework: frameworkVersion(view.words.framework_versions?.[id]),

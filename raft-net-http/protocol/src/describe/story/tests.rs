@@ -187,3 +187,9 @@ fn a_record_stays_short_and_keeps_the_state_before_its_first_event() {
     assert_eq!(story.sentences()[0].text, "Node 2 does not respond to node 1.");
     assert_eq!(story.gaps()[&NodeId(1)], 3001 - EVENTS_MAX as u64);
 }
+
+#[test]
+fn a_term_whose_winner_has_a_late_clock_is_still_told() {
+    let story = after_election(3, &[election(5000, 4, 3, &[2]), election(6500, 3, 4, &[])].concat());
+    assert_eq!(texts(&story).last().unwrap(), "Node 4 won term 3.");
+}

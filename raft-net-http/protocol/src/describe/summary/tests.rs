@@ -262,7 +262,8 @@ fn a_silent_leader_counts_while_a_follower_receives_its_heartbeats() {
         let end = "Writes may work, but this check can't reach the leader (nothing listens there).";
         assert!(all.ends_with(end) && one.ends_with(end), "{all} {one}");
     }
-    let losses: [fn(&mut Status); 3] = [
+    let losses: [fn(&mut Status); 4] = [
+        |status| status.role = Role::PreCandidate,
         |status| status.unreachable = [NodeId(2)].into(),
         |status| status.election_in = Some(Duration::ZERO),
         |status| status.leader = None,

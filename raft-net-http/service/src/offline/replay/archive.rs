@@ -152,7 +152,7 @@ impl Replay<'_> {
                 }
             }
             let mut applied = Vec::new();
-            let result = playback.replayer.apply(&entries, version, &mut |command| applied.push(command));
+            let result = self.apply_entries(&mut playback.replayer, &entries, version, &mut applied)?;
             self.commands += count_commands(&applied);
             for command in applied.into_iter().filter(|_| lists) {
                 self.print(None, Some(&pack(&playback.time_of(command.id.index))), command)?;

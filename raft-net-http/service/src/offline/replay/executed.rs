@@ -45,7 +45,7 @@ pub(super) fn rows(dump: raft_storage_file::internal::Dump, rows: &[u8]) -> crat
     use crate::offline::packing::{collection, object};
 
     let removed: Vec<u8> = pack(&true);
-    let row = |RowChange { table, key, value }: RowChange<'_>| {
+    let row = |RowChange { table, key, value, .. }: RowChange<'_>| {
         let change = value.map_or(("removed", Some(&removed[..])), |value| ("value", Some(value)));
         object(&[("table", Some(&pack(&table))), ("key", Some(&key)), change])
     };

@@ -46,6 +46,9 @@ impl Replay<'_> {
         time: Option<&[u8]>,
         Replayed { id, command, output, executed, rehearsed }: Replayed<'_>,
     ) -> Result<()> {
+        if self.options.changes.is_some() {
+            return Ok(());
+        }
         let entry: Option<Executed<'_>> = executed.as_deref().and_then(Executed::decode);
         self.has_plain |= entry.is_none();
         // Without a comparison, only a failure can show a mistake.
@@ -66,24 +69,35 @@ impl Replay<'_> {
             (None, _) => self.plain_fields(group, id.index, plain_result(group, command, output))?,
         };
         let (Some(result), Some(lines)) = (result, &mut self.lines) else { return Ok(()) };
-        let field: &str = Correction::of_command(command).map_or("command", |_| correction::FIELD);
         let is_fire: bool = entry.is_some() && command.is_empty();
-        let (place, index, command) =
-            (pack(&group), pack(&id.index), (!is_fire).then(|| command_value(command)));
-        let head = [
-            ("group", group.map(|_| &place[..])),
-            ("index", Some(&index)),
-            ("time", time),
-            (field, command.as_deref()),
-        ];
-        let head = head.into_iter().filter_map(|(name, value)| Some((name, value?)));
-        match lines.write(&Vec::from_iter(head.chain(result.iter().map(|(name, value)| (*name, &value[..])))))
-        {
-            Err(error) if !error.is::<io::Error>() => {
-                lines.write(&[("index", &index), ("error", &pack(&error.to_string()))])
+        let (place, index) = (pack(&group), pack(&id.index));
+        let subjects: Vec<(&str, Option<Vec<u8>>)> = match Correction::of_command(command) {
+            Some(Correction { caller, rows, .. }) => rows
+                .iter()
+                .map(|row| (correction::FIELD, Some(correction::packed(Some(&caller), row))))
+                .collect(),
+            None => vec![("command", (!is_fire).then(|| command_value(command)))],
+        };
+        // Each row of a batch has a line, which would repeat the rows of all others.
+        let result = result.iter().filter(|(name, _)| subjects.len() == 1 || *name != "rows");
+        for (field, subject) in &subjects {
+            let head = [
+                ("group", group.map(|_| &place[..])),
+                ("index", Some(&index)),
+                ("time", time),
+                (field, subject.as_deref()),
+            ];
+            let head = head.into_iter().filter_map(|(name, value)| Some((name, value?)));
+            match lines
+                .write(&Vec::from_iter(head.chain(result.clone().map(|(name, value)| (*name, &value[..])))))
+            {
+                Err(error) if !error.is::<io::Error>() => {
+                    lines.write(&[("index", &index), ("error", &pack(&error.to_string()))])?;
+                }
+                written => written?,
             }
-            written => written,
         }
+        Ok(())
     }
 
     /// Returns `None` if a comparison finds no difference.
@@ -158,8 +172,10 @@ fn variant<'a>(name: &str, value: &'a [u8]) -> Option<&'a [u8]> {
 
 /// A command in another encoding than MessagePack appears as bytes.
 pub(super) fn command_value(command: &[u8]) -> Vec<u8> {
-    if let Some(correction) = Correction::of_command(command) {
-        return correction::packed(&correction);
+    if let Some(Correction { caller, rows, .. }) = Correction::of_command(command)
+        && let Some(row) = rows.first()
+    {
+        return correction::packed(Some(&caller), row);
     }
     without_mark(command)
         .map_or_else(|| pack(&actix_web::web::Bytes::copy_from_slice(command)), <[u8]>::to_vec)

@@ -142,6 +142,22 @@ impl Site {
         Site { cluster, data, starts_version_2, directory: tempfile::tempdir().unwrap() }
     }
 
+    /// Runs another store, whose outbox `mails` stops at the value 2.
+    pub(super) fn of<S: Store>(change: fn(&mut Settings)) -> Site {
+        let cluster = Cluster::start(async move |mut settings| {
+            change(&mut settings);
+            let raft =
+                store::builder::<S>().settings(patient(slow_elections(settings.clone()))).start().await?;
+            raft.deliver_outbox("mails", async |mail: raft_service::FeedEvent<u32>| {
+                if mail.value == 2 { Err("the receiver is down".into()) } else { Ok(()) }
+            });
+            tokio::spawn(raft.with_client_routes().serve(|_| {}));
+            Ok(settings)
+        });
+        let data: String = cluster.node(1).data.display().to_string();
+        Site { cluster, data, starts_version_2: Arc::default(), directory: tempfile::tempdir().unwrap() }
+    }
+
     pub(super) fn upgrade(&mut self, node: u64) {
         self.starts_version_2.store(true, SeqCst);
         self.cluster.restart(node);

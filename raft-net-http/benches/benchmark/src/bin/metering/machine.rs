@@ -5,8 +5,8 @@ use std::time::Duration;
 use raft_service::{
     ClusterTime, Position,
     store::{
-        self, AnyTable, FeedTable, Index, OutboxTable, Schedule, Store, StoreQueries, StoreResult, Table, Transaction,
-        View,
+        self, AnyTable, FeedTable, Index, OutboxTable, Schedule, Store, StoreQueries, StoreResult, Table,
+        Transaction, View,
     },
 };
 
@@ -25,7 +25,8 @@ store::tables! {
     const BY_WORD: Index<Key, Usage, String> = EVENTS.multi_index("words", |_, row| {
         row.subject.split(' ').skip(1).map(str::to_owned).collect()
     });
-    const REMINDERS: Schedule<u64> = Schedule::new("reminders", |tables, _, key| tables.insert(REMINDED, &key, &()));
+    const REMINDERS: Schedule<u64> =
+        Schedule::new("reminders", |tables, _, key| tables.insert(REMINDED, &key, &()));
     const REMINDED: Table<u64, ()> = Table::new("reminded");
     const IDLE: Schedule<String> = Schedule::new("idle", |_, _, _| Ok(()));
     const LIVE: FeedTable<Usage> = FeedTable::new("live", 100_000);

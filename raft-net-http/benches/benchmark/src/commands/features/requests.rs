@@ -70,20 +70,28 @@ impl Rates<'_> {
     async fn words_and_schedules(&mut self) -> Result<Figures> {
         let (leader, mut figures) = (self.cluster.leader()?, Figures::new());
         let label = |name: &str| format!("axum, TLS, {name}: writes per second");
-        figures.push((label("a moved key"), self.rate(leader, IN_FLIGHT, Script { reminds: true, ..Script::WRITE })?));
+        figures.push((
+            label("a moved key"),
+            self.rate(leader, IN_FLIGHT, Script { reminds: true, ..Script::WRITE })?,
+        ));
         self.remind(0..WAITING_KEYS, 86_400).await?;
         figures.push((label("a million waiting keys"), self.rate(leader, IN_FLIGHT, Script::WRITE)?));
         // The measurement must begin before the date, and outlast the keys.
         let (began, delay) = (Instant::now(), 10);
         for first in (0..DUE_KEYS).step_by(REMINDED_KEYS) {
-            self.remind(first..first + REMINDED_KEYS as u64, delay - began.elapsed().as_secs().min(delay)).await?;
+            self.remind(first..first + REMINDED_KEYS as u64, delay - began.elapsed().as_secs().min(delay))
+                .await?;
         }
         time::sleep_until((began + Duration::from_secs(delay)).into()).await;
-        let outcome = wrk::run_on(IN_FLIGHT, &self.cluster.url(leader), &Script::WRITE.lua(self.retention), 5)?;
+        let outcome =
+            wrk::run_on(IN_FLIGHT, &self.cluster.url(leader), &Script::WRITE.lua(self.retention), 5)?;
         self.failures += outcome.failures;
         figures.push((label("100,000 due keys"), outcome.per_second));
         figures.push(("axum, TLS, 100,000 due keys: p99, ms".into(), outcome.p99_ms));
-        figures.push((label("five words"), self.rate(leader, IN_FLIGHT, Script { has_words: true, ..Script::WRITE })?));
+        figures.push((
+            label("five words"),
+            self.rate(leader, IN_FLIGHT, Script { has_words: true, ..Script::WRITE })?,
+        ));
         Ok(figures)
     }
 
