@@ -183,7 +183,11 @@ fn the_log_archive_in_a_bucket_outlasts_a_hang_and_expires() {
         await_status("The log archive lacks this node's entries");
         server.signal("CONT");
         await_status("and has every entry");
-        // The upload that has hung can arrive after the first expiry.
-        wait_until(TIMEOUT, "the expiry", || matches!(&archive.names("cluster1-")[..], [it] if *it != first));
+        // The upload that has hung can arrive after the first expiry. Several files can end at one entry.
+        let index = |name: &String| name.split("-index").nth(1)?.split('-').next()?.parse::<u64>().ok();
+        let lowest = |place: &Place| place.names("cluster1-").iter().filter_map(index).min();
+        wait_until(TIMEOUT, "the expiry", || {
+            lowest(place) > index(&first) && lowest(&archive) >= lowest(place)
+        });
     });
 }

@@ -149,7 +149,7 @@ fn the_changes_of_some_entries_are_undone_and_the_others_stay() {
     let data: String = site.cluster.node(1).data.display().to_string();
     site.cluster.kill(1);
     let error: String = offline(&["replay", &data, "--changes", &format!("{first},{last}")]).unwrap_err();
-    assert!(error.starts_with(&format!("entry {again} has changed the row [1,1] of `items`")), "{error}");
+    assert!(error.starts_with(&format!("entry {again} has changed the row 1 of `checks`")), "{error}");
 }
 
 #[test]
