@@ -132,15 +132,16 @@ fn every_path_in_the_book_exists() {
 }
 
 #[test]
-fn only_upgrade_pages_name_old_releases() {
-    // The promises name their release.
-    let exempt = ["/operations/upgrade"];
+fn the_book_leaves_old_releases_to_the_page_beside_the_changelog() {
     let is_old = |word: &&str| word.starts_with("0.1.") && *word != raft_actor::FRAMEWORK_VERSION;
     let mut problems = Vec::new();
-    for page in pages::book().iter().filter(|page| !exempt.iter().any(|part| page.path.contains(part))) {
+    for page in pages::book() {
+        if page.path.contains("/guides/") && page.text.contains("UPGRADING.md") {
+            problems.push(format!("{}: a guide must not need UPGRADING.md", page.path));
+        }
         let words = page.text.split(|it: char| it != '.' && !it.is_ascii_digit());
         for release in words.map(|word| word.trim_end_matches('.')).filter(is_old) {
-            problems.push(format!("{}: move the text about {release} to an upgrade page", page.path));
+            problems.push(format!("{}: move the text about {release} to UPGRADING.md", page.path));
         }
     }
     report(problems);
@@ -160,7 +161,7 @@ fn only_the_table_of_releases_names_commits() {
         for (number, line) in (1..).zip(page.text.lines()) {
             let line = line.replace("[..]", "cut");
             for commit in line.split(|it: char| !it.is_alphanumeric()).filter(is_commit) {
-                if page.path == "docs/src/operations/upgrade-notes.md" && line.starts_with("| 0.") {
+                if page.path == "UPGRADING.md" && line.starts_with("| 0.") {
                     in_table.push(commit.to_owned());
                 } else {
                     problems.push(format!("{}:{number}: replace {commit} with a release number", page.path));

@@ -71,6 +71,7 @@ pub(super) fn book() -> Vec<Page> {
 /// The pages of the book, and those about designs, formats, examples and tests, which lie beside their code.
 pub(super) fn book_and_appendices() -> Vec<Page> {
     let appendices = [
+        "UPGRADING.md",
         "docs/deploy/README.md",
         "docs/sqlite/README.md",
         "example-app/API.md",
