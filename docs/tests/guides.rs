@@ -5,7 +5,9 @@
 mod custom_storage;
 mod dates;
 mod feed;
+mod fees;
 mod frameworks;
+mod indexes;
 mod reads;
 mod recipes;
 mod reminders;

@@ -41,7 +41,6 @@ impl StateMachine for Sum {
     type Command = u64;
     type Output = u64;
 
-    // ANCHOR: rule
     fn version(&self) -> u32 {
         2
     }
@@ -51,7 +50,6 @@ impl StateMachine for Sum {
         self.0 = self.0.saturating_add(number).min(limit);
         self.0
     }
-    // ANCHOR_END: rule
 }
 
 #[test]
