@@ -103,7 +103,6 @@ async fn sales(raft: Service<Tickets>, after: LastEventId) -> EventStream {
     EventStream::new(raft.follow(after.number()).await, |event: FeedEvent<u64>| Some(event.value))
 }
 
-// ANCHOR: route
 async fn buy(
     raft: Service<Tickets>,
     key: IdempotencyKey,
@@ -112,4 +111,3 @@ async fn buy(
 ) -> Result<web::Json<Outcome>, Error> {
     Ok(web::Json(raft.write_once(key, user.as_str(), Command::Buy(order.0)).await?))
 }
-// ANCHOR_END: route
