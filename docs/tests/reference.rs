@@ -135,7 +135,6 @@ fn settings<'a>(definitions: impl IntoIterator<Item = &'a Definition>) -> String
 fn errors(name: &str, sources: &[String]) -> String {
     let outcomes: &[&str] = match name {
         "WriteError" => &["The write was rejected: ", "The write was not applied: "],
-        "ChangeError" => &["Nothing was changed: "],
         _ => &[],
     };
     let variants = sources.iter().flat_map(|source| documented(source, &format!("pub enum {name}")));
