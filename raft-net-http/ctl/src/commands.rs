@@ -238,7 +238,7 @@ fn member_command() -> Command {
     parent("member", "Change the members of the cluster")
         .subcommand(
             Command::new("add")
-                .about("Add a node, and wait until it is a voter. Start this node with the setting `join`")
+                .about("Add a node, and wait until it is a voter. Start this node without data")
                 .arg(id())
                 .arg(address())
                 .arg(switch("learner", "Add the node as a learner, which has no vote until you promote it"))
@@ -253,7 +253,7 @@ fn member_command() -> Command {
         .subcommand(Command::new("remove").about("Remove a node from the cluster").args([id(), force()]))
         .subcommand(
             Command::new("replace")
-                .about("Replace a node with a new one. Start the new node with the setting `join`")
+                .about("Replace a node with a new one. Start the new node without data")
                 .args([
                     id().help("Id of the old node"),
                     id().id("new").help("Id of the new node"),

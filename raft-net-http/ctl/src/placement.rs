@@ -58,7 +58,7 @@ pub(crate) fn commands() -> [Command; 3] {
         command(
             "spread",
             "Add nodes, and spread replicas, shards and leaders evenly over all nodes",
-            nodes().value_name("ID=ADDRESS").help("New nodes. Start them with the setting `join`"),
+            nodes().value_name("ID=ADDRESS").help("New nodes. Start them without data"),
         ),
         command("drain", "Move all replicas off these nodes, and remove the nodes from the cluster", ids()),
         command("rebuild", "Give nodes that have lost their disks their groups and roles back", ids()),

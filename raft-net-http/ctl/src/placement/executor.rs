@@ -214,7 +214,7 @@ impl Executor<'_> {
             self.has_changed = false;
         }
         format!(
-            "{cause}\nstart each new node with an empty directory and the setting `join`, and pass the \
+            "{cause}\nstart each new node with an empty directory, and pass the \
              address of its transport, such as its `peer_address`"
         )
     }
