@@ -35,14 +35,9 @@ programs! {
     shards_client: "examples/shards/client.rs",
     store: "examples/store.rs",
     tickets: "examples/tickets.rs",
-    tutorial_1: "tutorial/1/src/main.rs",
-    tutorial_2: "tutorial/2/src/main.rs",
-    tutorial_4: "tutorial/4/src/main.rs",
-    tutorial_5: "tutorial/5/src/main.rs",
-    tutorial_6: "tutorial/6/src/main.rs",
-    tutorial_6_producer: "tutorial/6/src/bin/producer.rs",
-    tutorial_7_producer: "tutorial/7/src/bin/producer.rs",
-    tutorial_9: "tutorial/9/src/main.rs",
+    shop_1: "tutorial/shop-1.rs",
+    shop_2: "tutorial/shop-2.rs",
+    shop_3: "tutorial/shop-3.rs",
 }
 
 fn main() -> ExitCode {

@@ -44,9 +44,7 @@ fn the_template_and_the_tutorial_have_the_production_setup() {
     let production = setup_in(PRODUCTION);
     assert_eq!(["voters", "certs", "backup_to"].map(|name| &production[name]), ["3", "local", "local"]);
     assert_eq!(read("example-app/template/node.toml"), read(PRODUCTION));
-    let mut tutorial = setup_in("docs/tutorial/7/machine1/node.toml");
-    tutorial.remove("api_users");
-    assert_eq!(tutorial, production);
+    assert_eq!(setup_in("docs/tutorial/node.toml"), production);
 }
 
 /// After a change of the data path, all nodes look new, so the command would create an empty cluster.
@@ -70,7 +68,7 @@ fn every_manifest_names_the_rust_version_and_checks_for_overflows() {
         "docs/sqlite/Cargo.toml",
         "docs/sqlite/README.md",
         "docs/src/guides/shards.md",
-        "docs/src/tutorial/queue.md",
+        "docs/src/tutorial/shop.md",
         "example-app/composed/Cargo.toml",
         "example-app/template/Cargo.toml",
     ] {

@@ -62,6 +62,6 @@ pub(crate) fn session_of(page: &str) -> String {
             session += &format!("{line}\n");
         }
     }
-    assert!(session.contains("curl "), "the page has `console` blocks");
+    assert!(session.contains("curl ") || session.contains("$ call "), "the page has `console` blocks");
     session
 }

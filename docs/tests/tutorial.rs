@@ -1,20 +1,50 @@
 //! Checks the programs of the README and the tutorial. The target `slow` runs the commands on their pages.
 
+/// The program of chapter 1, with the test of chapter 3.
 #[expect(dead_code, reason = "only its simulation runs here")]
-#[path = "../tutorial/3/src/main.rs"]
-mod chapter_3;
-#[expect(dead_code, reason = "only its simulation runs here")]
-#[path = "../tutorial/4/src/main.rs"]
-mod chapter_4;
-#[expect(dead_code, reason = "only its simulation runs here")]
-#[path = "../tutorial/5/src/main.rs"]
-mod chapter_5;
-#[expect(dead_code, unreachable_pub, reason = "in the tutorial, this module is a library")]
-#[path = "../tutorial/6/src/lib.rs"]
-mod chapter_6;
+mod shop {
+    include!("../tutorial/shop-1.rs");
+
+    mod simulation {
+        include!("../tutorial/simulation.rs");
+    }
+
+    /// The shop with the bug that the reader adds in chapter 3.
+    #[allow(unnameable_test_items, reason = "this function calls the test of the page, which must fail")]
+    pub(super) fn simulate_with_the_bug() {
+        mod faulty {
+            use super::*;
+
+            struct Shop;
+
+            impl Store for Shop {
+                type Command = Command;
+                type Output = Output;
+                const TABLES: &[&dyn AnyTable] = TABLES;
+
+                fn apply(tables: &mut Transaction, at: Position, command: Command) -> StoreResult<Output> {
+                    super::Shop::apply(tables, at, command)
+                }
+
+                fn is_refusal(_: &Output) -> bool {
+                    false
+                }
+            }
+
+            pub(super) mod simulation {
+                include!("../tutorial/simulation.rs");
+
+                pub(crate) fn run() {
+                    the_shop_sells_only_what_it_has();
+                }
+            }
+        }
+        faulty::simulation::run();
+    }
+}
 
 use crate::{
-    book::pages::{assert_current, fences_of, read, root},
+    book::pages::{assert_current, fences_of, part_of, read, root},
     programs::program,
     session::matches,
 };
@@ -41,47 +71,29 @@ fn assert_shown(page: &str, failure: &str) {
 }
 
 #[test]
-#[allow(unnameable_test_items, reason = "this test calls the test of the page, which must fail")]
 fn the_simulation_of_chapter_3_finds_the_added_bug() {
-    mod jobqueue {
-        include!("../tutorial/3/bug.rs");
-
-        pub(super) mod simulation {
-            include!("../tutorial/3/src/simulation.rs");
-
-            pub(crate) fn run() {
-                the_queue_survives_every_fault();
-            }
-        }
-    }
-    let panic = std::panic::catch_unwind(jobqueue::simulation::run).expect_err("the snapshot lacks a field");
+    let panic = std::panic::catch_unwind(shop::simulate_with_the_bug).expect_err("a refused order stays");
     assert_shown(
         "docs/src/tutorial/break-it.md",
         panic.downcast_ref::<String>().expect("the panic has a message"),
     );
 }
 
-/// The pages add imports as separate lines, and the sources merge them, so only their names are compared.
 #[test]
-fn each_diff_leads_from_the_previous_chapter_to_its_own() {
-    for (page, chapter) in [("three-nodes", 2), ("workers", 4)] {
-        let [old, new] = [chapter - 1, chapter].map(|n| read(&format!("docs/tutorial/{n}/src/main.rs")).text);
+fn the_diffs_of_a_chapter_turn_one_release_into_the_next() {
+    let release = |number: u32| part_of(&format!("docs/tutorial/shop-{number}.rs"), "");
+    for (page, number) in [("upgrade", 2), ("rollback", 3)] {
+        let mut source = release(number - 1);
         let fences = fences_of(&read(&format!("docs/src/tutorial/{page}.md")).text);
-        let diffs = fences.into_iter().filter(|fence| fence.language == "diff");
-        let text: String = diffs.map(|fence| fence.text).collect();
-        assert!(!text.is_empty(), "{page} has a diff");
-        for (sign, code) in text.lines().filter_map(|line| line.split_at_checked(1)) {
-            let is_in = |source: &str| source.lines().any(|line| line == code);
-            let is_current = match sign {
-                "+" if code.starts_with("use ") => {
-                    code.split(|c: char| !c.is_alphanumeric()).all(|name| new.contains(name))
-                }
-                "+" => is_in(&new),
-                "-" => is_in(&old) && !is_in(&new),
-                _ => is_in(&old) && is_in(&new),
+        for diff in fences.iter().filter(|fence| fence.language == "diff") {
+            let without = |sign: char| -> String {
+                let lines = diff.text.split_inclusive('\n').filter(|line| !line.starts_with(sign));
+                lines.map(|line| &line[1..]).collect()
             };
-            assert!(is_current, "{page}: {sign}{code}");
+            assert_eq!(source.matches(&without('+')).count(), 1, "{page}.md:{}", diff.line);
+            source = source.replace(&without('+'), &without('-'));
         }
+        assert_eq!(source, release(number), "{page}");
     }
 }
 
@@ -97,7 +109,7 @@ fn unexpected_output_is_reported() {
 #[test]
 fn every_crate_in_a_manifest_on_a_page_exists() {
     let workspace = read("Cargo.toml").text;
-    let pages = ["tutorial/queue", "tutorial/break-it", "guides/service", "guides/compose", "guides/shards"];
+    let pages = ["tutorial/shop", "tutorial/break-it", "guides/service", "guides/compose", "guides/shards"];
     let pages = pages.map(|page| format!("docs/src/{page}.md"));
     for page in pages.iter().map(String::as_str).chain(["README.md", "docs/sqlite/README.md"]).map(read) {
         let manifests = fences_of(&page.text).into_iter().filter(|fence| fence.language == "toml");
@@ -134,23 +146,4 @@ fn a_service_checks_its_configuration_without_starting() {
     };
     assert_eq!(["127.0.0.1:0", "0.0.0.0:0"].map(check), [Some(0), Some(1)]);
     assert_eq!(directory.path().read_dir().unwrap().count(), 0);
-}
-
-#[test]
-fn a_job_in_a_backlog_of_ended_leases_is_too_late_and_returns_once() {
-    use chapter_6::{Command, Query, Queue};
-    use raft_service::{ClusterTime, Position, Queries, StateMachine};
-
-    let (mut queue, start) = (Queue::default(), Position::default());
-    let mut take = |seconds| {
-        queue.apply(start, Command::Add("job".to_owned()));
-        queue.apply(start, Command::Take(std::time::Duration::from_secs(seconds)))
-    };
-    (0..1000).for_each(|_| drop(take(1)));
-    let (late, in_time, at) = (take(2), take(3), start.with_time(ClusterTime(2000)));
-    queue.fire(at);
-    assert_eq!(queue.answer(Query::Waiting), 1000);
-    assert_eq!([late, in_time].map(|job| queue.apply(at, Command::Done(job))), ["too late", "done"]);
-    queue.fire(at);
-    assert_eq!((queue.answer(Query::Waiting), queue.next_deadline()), (1001, None));
 }

@@ -182,7 +182,7 @@ pub(super) fn shown_in(page: &Page) -> Vec<(String, String)> {
 }
 
 /// Returns a file, or the part that an anchor marks. Removes the marks and the common indentation.
-pub(super) fn part_of(file: &str, anchor: &str) -> String {
+pub(crate) fn part_of(file: &str, anchor: &str) -> String {
     let text = read(file).text;
     // Treat the whole file as an anchor without a name.
     let whole = format!("// ANCHOR: \n{text}\n// ANCHOR_END: ");
@@ -343,10 +343,10 @@ mod tests {
     #[test]
     fn a_block_that_differs_from_its_source_is_replaced() {
         let block =
-            |code: &str| format!("a\n<!-- code: tutorial/2/src/main.rs#reads -->\n```rust\n{code}\n```\nb\n");
+            |code: &str| format!("a\n<!-- code: tutorial/shop-1.rs#readme -->\n```rust\n{code}\n```\nb\n");
         let page = Page { path: "docs/src/start.md".into(), text: block("old\ncode") };
-        let part = part_of("docs/tutorial/2/src/main.rs", "reads");
-        assert!(part.starts_with("async fn jobs("), "{part}");
+        let part = part_of("docs/tutorial/shop-1.rs", "readme");
+        assert!(part.starts_with("store::tables! {"), "{part}");
         assert_eq!(with_current_code(&page), block(&part));
     }
 

@@ -147,85 +147,23 @@ fn the_sharded_counters_of_the_guide_keep_their_values_when_shards_move() {
     check_session(program("shards"), &session_of(own));
 }
 
-#[test]
-fn the_queue_of_chapter_1_keeps_its_jobs_after_a_crash() {
-    check_session(program("tutorial-1"), &session_of(&read("docs/src/tutorial/queue.md")));
-}
-
-/// On a busy machine, the second job can take longer than the page waits. The kill could then duplicate it.
-#[test]
-fn the_queue_of_chapter_2_keeps_its_jobs_when_its_leader_dies() {
-    let session = session_of(&read("docs/src/tutorial/three-nodes.md"));
-    let (before, after) = session.split_once("(sleep 1;").expect("the page waits before the kill");
-    let wait = "(for _ in {1..600}; do \
-                curl -s localhost:7001/jobs | grep -q 'mail 3' && break; sleep 0.1; done;";
-    check_session(program("tutorial-2"), &[before, wait, after].concat());
-}
-
-/// The test does not wait for 30 seconds: it copies a script in which each job is taken for one second.
-#[test]
-fn the_queue_of_chapter_4_gives_the_job_of_a_killed_worker_to_another_one() {
-    check_session(program("tutorial-4"), &session_of(&read("docs/src/tutorial/workers.md")));
-}
-
-/// Each new job wakes all waiting workers, so some of them write again.
-#[test]
-fn the_handlers_of_chapter_4_apply_a_retry_with_a_key_once() {
-    let session = r#"$ dev_cluster
-$ post() { curl -sS -H "idempotency-key: $1" -d mail "localhost:7001$2"; }
-$ (for n in {1..3}; do post t$n /take/600 >job$n & done; for n in {1..4}; do post a$n /add; done >added; wait)
-$ sort job?
-1: mail
-2: mail
-3: mail
-$ post a1 /add
-1: mail
-$ for n in {1..3}; do post t$n /take/600 | cmp - job$n 2>&1; done; curl -sS localhost:7001/jobs
-4: mail
-"#;
-    check_session(program("tutorial-4"), session);
-}
-
-/// The test begins with the program of chapter 4, and continues with that of chapter 5.
-#[test]
-fn the_queue_of_chapter_5_is_upgraded_while_jobs_are_added() {
-    check_session(program("tutorial-4"), &session_of(&read("docs/src/tutorial/upgrade.md")));
+/// Runs chapters in one shell, because each continues with the cluster of the previous one.
+#[track_caller]
+fn check_chapters(before: &str, chapters: &[&str], after: &str) {
+    let pages: String = chapters.iter().map(|name| read(&format!("docs/src/tutorial/{name}.md"))).collect();
+    check_session(program("shop-1"), &format!("$ TERMINAL=1\n{before}{}{after}", session_of(&pages)));
 }
 
 #[test]
-fn the_queue_of_chapter_6_refuses_strangers_and_adds_each_job_once_although_its_nodes_die() {
-    let more = r#"$ grep -c 'has exited' 'output dev'
-3
-$ write() { raftctl write --login-file <(echo "$1") "$2"; }
-$ write admin-token '{"AddUrgent":"pay"}'
-"502: pay"
-$ write ada-token '{"Take":{"secs":600,"nanos":0}}'
-"502: pay"
-$ write ada-token '{"Done":"502: pay"}'
-"done"
-"#;
-    check_session(program("tutorial-6"), &(session_of(&read("docs/src/tutorial/clients.md")) + more));
+fn the_shop_sells_each_order_once_although_all_its_nodes_die() {
+    check_chapters("", &["shop", "three-nodes"], "$ grep -c 'has exited' 'output dev'\n3\n");
 }
 
+/// The pages also show what the commands print to stderr. The test does not wait a minute for the archive.
 #[test]
-fn the_queue_of_chapter_7_runs_on_three_machines_and_lets_no_user_operate_it() {
-    check_session(program("tutorial-6"), &session_of(&read("docs/src/tutorial/three-machines.md")));
-}
-
-#[test]
-fn the_queue_of_chapter_8_heals_a_lost_disk_and_gets_its_jobs_back_from_a_backup() {
-    check_session(program("tutorial-6"), &session_of(&read("docs/src/tutorial/backup.md")));
-}
-
-#[test]
-fn the_replay_of_chapter_9_finds_both_bugs() {
-    let more = "$ cargo run -q -- export - <today.backup | cargo run -q -- import - --out again 2>&1\n\
-                (idempotency keys): 2 rows before, 2 after\n\
-                jobs: 2 rows before, 2 after\n\
-                saved again: [..]\n\
-                $ cargo run -q -- replay copy >/dev/null 2>&1; echo $?; ls | grep -c data\n1\n0\n\
-                $ cargo run -q -- --help | grep -c 'export, import and replay'\n1\n";
-    check_session(program("tutorial-6"), &(session_of(&read("docs/src/tutorial/rehearse.md")) + more));
+fn the_shop_survives_a_lost_disk_a_release_a_rollback_and_a_mistake() {
+    let before = "$ exec 2>&1; export RAFT_ARCHIVE_INTERVAL=1s\n";
+    check_chapters(before, &["three-machines", "upgrade", "rollback", "sql", "undo"], "");
 }
 
 #[test]

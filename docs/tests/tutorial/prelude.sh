@@ -3,13 +3,16 @@
 
 # `cargo new` creates the directory of the project. `cargo run` starts the program, and waits until it is ready.
 # `cargo run --bin NAME` runs another program of the project to its end. `cargo run -- OPTIONS` passes options.
-# `cargo run -q -- SUBCOMMAND` runs to its end.
+# `cargo build` makes a copy of `programs`, whose name then selects the program. Each copy has another length, so
+# the nodes take it for another build.
 cargo() {
     case "$1 $2" in
     new*) mkdir "$2" ;;
-    "build --bins") ;;
-    "run -q") "$PROGRAM" "${@:4}" ;;
-    "run --bin") "${BINS:-$PROGRAM}-$3" ;;
+    build*)
+        [ -e target ] || install -D "$PROGRAM" target/debug/shop
+        echo >>target/debug/shop
+        ;;
+    "run --bin") "$PROGRAM-$3" ;;
     run*)
         # The process of `cargo run 2` or `cargo run -- --config node2.toml` is known as 2.
         local name=$2 options=("${@:2}")
@@ -28,9 +31,12 @@ cargo() {
 }
 
 # `raftctl dev OPTIONS -- cargo run` returns when the cluster is ready.
+# With `TERMINAL`, rows are printed as a reader sees them, and not as JSON.
 raftctl() {
     if [[ $* = dev*" -- cargo run" ]]; then
         dev_cluster "${@:2:$#-4}"
+    elif [[ $TERMINAL && ($1 = sql || "$1 $2" = "table get") ]]; then
+        SHELL=$BASH script -qec "${RAFTCTL@Q} ${*@Q}" /dev/null | sed 's/\r$//; s/.*\x1b\[K//'
     else
         "$RAFTCTL" "$@"
     fi
@@ -48,66 +54,36 @@ dev_cluster() {
     cat "output dev"
 }
 
-# Writes the configuration files of chapter 2.
-configure_nodes() {
-    for n in 1 2 3; do
-        sed "s/id = 1/id = $n/; s/7001\"$/700$n\"/; s/node1/node$n/" "$DOCS/tutorial/2/node1.toml" >node$n.toml
+# Repeats a command until it succeeds, for about a minute.
+eventually() {
+    local end=$((SECONDS + 60))
+    until "$@" >/dev/null 2>&1; do
+        ((SECONDS < end)) || { echo "still failing after a minute: $*"; return 1; }
+        sleep 0.2
     done
 }
 
-# Starts these nodes of chapter 2.
-start_nodes() {
-    for n; do
-        cargo run -- --config node$n.toml >/dev/null
-    done
+# Succeeds if the tutorial's cluster has saved a backup.
+backed_up() {
+    ls backups/*.backup
 }
 
-# Creates the directories of chapter 7.
-prepare_machines() {
-    raftctl certs new --cluster 1 --node={1,2,3}=127.0.0.1 >/dev/null
-    mkdir machine{1,2,3} backups public
-    cp certs/client/ca.pem public
-    for n in 1 2 3; do
-        cp -r certs/node-$n machine$n/certs
-        sed "s/^node_id = 1/node_id = $n/; /address =/s/001/00$n/" \
-            "$DOCS/tutorial/7/machine1/node.toml" >machine$n/node.toml
-    done
+# archived EXECUTABLE TEXT: succeeds if the tutorial's log archive has a command with this text.
+archived() {
+    "./$1" replay backups | grep "$2"
 }
 
-# Starts these nodes of chapter 7.
-start_machines() {
-    for n; do
-        cd machine$n
-        cargo run -- --config node.toml >/dev/null
-        cd ..
-    done
-}
-
-# Creates the cluster of chapter 7, without jobs.
-create_cluster() {
-    prepare_machines
-    start_machines 1 2 3
-    raftctl --certs certs/operator init >created.txt
-    raftctl --certs certs/operator health --wait 1m >healthy.txt
-}
-
-# `pkill -9 -f 'jobqueue --config node2'` kills node 2, and `pkill -9 jobqueue` all nodes of `raftctl dev`.
+# `pkill -9 -f 'counter 2'` kills node 2, and `pkill -9 -x shop` all nodes of `raftctl dev`.
 # This function kills only nodes of this test, not other programs with the same name.
 pkill() {
-    if [ "$2" = jobqueue ]; then
+    if [ "$2" = -x ]; then
         kill "$1" $(cat /proc/"$dev"/task/*/children)
         return
     fi
-    tr -dc 0-9 <<<"${*:2}" >killed
     local process
-    process=$(<"process $(<killed)")
+    process=$(<"process $(tr -dc 0-9 <<<"${*:2}")")
     kill "$1" "$process"
     while kill -0 "$process"; do sleep 0.01; done
-}
-
-# Restarts the node that was killed last.
-restart() {
-    cargo run -- --config "node$(<killed).toml" >/dev/null
 }
 
 # Interrupts all nodes, like Ctrl-C in each terminal, and waits up to 20 seconds until they have stopped.
@@ -121,4 +97,4 @@ stop() {
 }
 
 # No program may outlive its session.
-trap 'kill -9 $(jobs -p); wait' EXIT
+trap 'kill -9 $(jobs -p) 2>/dev/null; wait' EXIT
