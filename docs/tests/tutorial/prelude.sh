@@ -3,8 +3,8 @@
 
 # `cargo new` creates the directory of the project. `cargo run` starts the program, and waits until it is ready.
 # `cargo run --bin NAME` runs another program of the project to its end. `cargo run -- OPTIONS` passes options.
-# `cargo build` makes a copy of `programs`, whose name then selects the program. Each copy has another length, so
-# the nodes take it for another build.
+# `cargo build` makes a copy of `programs`, whose name then selects the program. Each call lengthens it,
+# so the nodes take it for another build.
 cargo() {
     case "$1 $2" in
     new*) mkdir "$2" ;;
