@@ -25,13 +25,14 @@ use std::{
     fmt,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::{
@@ -614,7 +615,7 @@ impl SequenceWindow {
     }
 
     fn try_next(&self) -> Option<InFlight<'_>> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let sequence = state.next;
         if sequence - state.lowest_in_flight() >= self.width {
             return None;
@@ -626,17 +627,12 @@ impl SequenceWindow {
 
     /// Marks a number as in flight that the caller has chosen.
     fn insert(&self, sequence: u64) -> InFlight<'_> {
-        self.lock().in_flight.insert(sequence);
+        self.state.lock().in_flight.insert(sequence);
         InFlight { window: self, sequence }
     }
 
     fn lowest_in_flight(&self) -> u64 {
-        self.lock().lowest_in_flight()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, WindowState> {
-        // The code under this lock does not panic, so the data is always valid.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().lowest_in_flight()
     }
 }
 
@@ -648,7 +644,7 @@ struct InFlight<'a> {
 
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
-        let mut state = self.window.lock();
+        let mut state = self.window.state.lock();
         let was_oldest = state.lowest_in_flight() == self.sequence;
         state.in_flight.remove(&self.sequence);
         drop(state);

@@ -9,10 +9,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
@@ -182,7 +183,7 @@ impl Events {
         }
         loop {
             let (event, closed) = {
-                let mut queue = self.queue.lock();
+                let mut queue = self.queue.state.lock();
                 (queue.take(), queue.closed)
             };
             if event.is_some() {
@@ -196,7 +197,7 @@ impl Events {
         // After a failure, don't wait for all actors to stop, because a disk may hang.
         self.shutdown.failed_or_stopped().await;
         self.ended = true;
-        let (sequence, time) = self.queue.lock().last;
+        let (sequence, time) = self.queue.state.lock().last;
         Some(Event {
             sequence: sequence + 1,
             time: time.max(self.runtime.now()),
@@ -207,13 +208,13 @@ impl Events {
 
     /// Returns the next event, or `None` if no event is waiting.
     pub fn try_next(&mut self) -> Option<Event> {
-        self.queue.lock().take()
+        self.queue.state.lock().take()
     }
 }
 
 impl Drop for Events {
     fn drop(&mut self) {
-        self.queue.lock().closed = true;
+        self.queue.state.lock().closed = true;
     }
 }
 
@@ -224,7 +225,7 @@ impl Subscriber {
     /// Sends an event, or counts it as dropped if the queue is full. Returns `false` if the stream was
     /// dropped.
     fn send(&self, event: &Event) -> bool {
-        let mut queue = self.0.lock();
+        let mut queue = self.0.state.lock();
         if queue.closed {
             return false;
         }
@@ -237,7 +238,7 @@ impl Subscriber {
 
 impl Drop for Subscriber {
     fn drop(&mut self) {
-        self.0.lock().closed = true;
+        self.0.state.lock().closed = true;
         self.0.changed.notify_one();
     }
 }
@@ -259,12 +260,7 @@ struct QueueState {
     closed: bool,
 }
 
-impl Queue {
-    fn lock(&self) -> MutexGuard<'_, QueueState> {
-        // No foreign code runs under this lock, so the data is valid even if the lock is poisoned.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+impl Queue {}
 
 impl QueueState {
     fn push(&mut self, event: &Event) {

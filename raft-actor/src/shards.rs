@@ -40,10 +40,7 @@ mod routing;
 mod state;
 pub(crate) mod versions;
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use crc_fast::CrcAlgorithm;
 use serde::{Serialize, de::DeserializeOwned};
@@ -161,9 +158,4 @@ pub fn shard_of_query<S: Sharded>(query: &S::Query, shards: u32) -> Result<Shard
                   or the header raft-shard";
     let key = S::query_key(query).ok_or_else(|| ReadError::Rejected { reason: reason.to_owned() })?;
     Ok(shard_of(key.as_ref(), shards))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Only our own code runs under these locks, so the state is valid even if a lock is poisoned.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

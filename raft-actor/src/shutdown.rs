@@ -1,11 +1,9 @@
 //! How a node stops: cleanly, or after an error. The actors and the handles of a node share this state, and
 //! it outlives the actors.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::{
@@ -65,7 +63,7 @@ impl ShutdownState {
 
     /// Returns the final status of a node that has stopped.
     pub(crate) fn final_status(&self) -> Option<Status> {
-        let state = self.lock();
+        let state = self.state.lock();
         Some(Status { failure: state.failure.clone(), ..state.final_status.clone()? })
     }
 
@@ -74,11 +72,11 @@ impl ShutdownState {
     }
 
     pub(crate) fn last_entries(&self) -> Option<LastEntries> {
-        self.lock().last_entries.clone()
+        self.state.lock().last_entries.clone()
     }
 
     pub(crate) fn runs(&self, actor: &str) -> bool {
-        self.lock().running.contains(&actor)
+        self.state.lock().running.contains(&actor)
     }
 
     pub(crate) async fn ended(&self, actor: &str) {
@@ -87,12 +85,12 @@ impl ShutdownState {
 
     /// Returns the error that stopped the node, if any.
     pub(crate) fn failure(&self) -> Option<String> {
-        self.lock().failure.clone()
+        self.state.lock().failure.clone()
     }
 
     /// Returns whether the node counts as stopped only because a shutdown no longer waits for it.
     pub(crate) fn has_timed_out(&self) -> bool {
-        self.lock().timed_out
+        self.state.lock().timed_out
     }
 
     /// Waits until all actors have stopped.
@@ -133,7 +131,7 @@ impl ShutdownState {
         loop {
             // Subscribe before the check, so that no wake-up gets lost.
             let changed = self.changed.notified();
-            if is_reached(&self.lock()) {
+            if is_reached(&self.state.lock()) {
                 return;
             }
             changed.await;
@@ -141,13 +139,8 @@ impl ShutdownState {
     }
 
     fn change(&self, change: impl FnOnce(&mut State)) {
-        change(&mut self.lock());
+        change(&mut self.state.lock());
         self.changed.notify_waiters();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // No foreign code runs under this lock, so the data is valid even if the lock is poisoned.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

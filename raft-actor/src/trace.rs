@@ -28,12 +28,10 @@
 mod columns;
 mod merge;
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
@@ -139,7 +137,7 @@ impl Trace {
 
     fn write(&self, at: Time, raft: &Raft, start: Option<Start>, inputs: Vec<Input>, effects: Vec<Effect>) {
         // If the sink has panicked, only its current line is lost.
-        let mut writing = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut writing = self.state.lock();
         let Writing { sink, members, line } = &mut *writing;
         let is_other = start.is_some()
             || members

@@ -144,7 +144,17 @@ const FORBIDDEN: &[(&[&str], &[&str], &str)] = &[
     (&["raft-actor/src/core/autopilot/roles"], &["Protocol"], "the choice is a function of plain data"),
     (
         &["raft-actor/src/core/"],
-        &["async", "std::io", "std::net", "std::sync", "std::thread", "tokio", "tracing", "fastrand"],
+        &[
+            "async",
+            "std::io",
+            "std::net",
+            "std::sync",
+            "std::thread",
+            "parking_lot",
+            "tokio",
+            "tracing",
+            "fastrand",
+        ],
         "the core is a deterministic state machine",
     ),
     (

@@ -13,11 +13,12 @@ pub(crate) mod snapshot_file;
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use raft_actor::{
     entry::{SnapshotMeta, SnapshotView},
     error::SnapshotError,
@@ -326,7 +327,7 @@ impl Folder {
         result: Result<T, StorageError>,
     ) -> Result<T, StorageError> {
         if result.as_ref().is_err_and(StorageError::is_no_space) {
-            *self.receiving.lock().unwrap_or_else(PoisonError::into_inner) = None;
+            *self.receiving.lock() = None;
             remove_file(&*self.disk, &self.part_path(snapshot.id))?;
         }
         result
@@ -339,7 +340,7 @@ impl Folder {
         }
         // If a thread panics while it holds this lock, the caller gets an error and the node stops. So the
         // content is not used again.
-        let mut receiving = self.receiving.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut receiving = self.receiving.lock();
         if receiving.as_ref().is_none_or(|part| part.snapshot != *snapshot) {
             *receiving = Some(self.part_of(snapshot)?);
         }
@@ -373,7 +374,7 @@ impl Folder {
     }
 
     fn finish(&self, snapshot: &SnapshotMeta) -> Result<(), StorageError> {
-        let mut receiving = self.receiving.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut receiving = self.receiving.lock();
         let is_whole =
             |part: &mut UnfinishedSnapshot| part.snapshot == *snapshot && part.bytes() == snapshot.size_bytes;
         let Some(part) = receiving.take_if(is_whole) else {
@@ -391,7 +392,7 @@ impl Folder {
     /// Deletes what a transfer has left, unless the node can still use it. `retain` has deleted the rest.
     fn remove_abandoned(&self) -> Result<(), StorageError> {
         let newest = self.names()?.pop().map_or(LogIndex(0), |(index, ..)| index);
-        let mut receiving = self.receiving.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut receiving = self.receiving.lock();
         receiving.take_if(|part| part.snapshot.last.index <= newest);
         let names = self.disk.list(&self.path).map_err(io_error("list", &self.path))?;
         for name in names.iter().filter(|name| name.starts_with("receive") && name.ends_with(".part")) {

@@ -17,10 +17,9 @@ pub(super) mod timeline;
 mod upload;
 mod watch;
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use self::state::State;
 use super::{destination::Files, schedule::Schedule};
@@ -59,6 +58,6 @@ impl Archiver {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }

@@ -1,6 +1,6 @@
 //! What the schedule reports to health and to the metrics.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
 
 use crate::{
     status::{Alarm, problems::ProblemKind},
@@ -24,37 +24,33 @@ struct State {
 }
 
 impl Progress {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Call this before each attempt, so that the alarm also covers one that hangs.
     pub(super) fn expect_by(&self, deadline: Time) {
-        self.state().overdue_at.get_or_insert(deadline);
+        self.0.lock().overdue_at.get_or_insert(deadline);
     }
 
     /// Runs a look at the destination outside of an attempt. If it hangs, a backup becomes overdue.
     pub(super) async fn watch<T>(&self, deadline: Time, look: impl Future<Output = T>) -> T {
-        let before: Option<Time> = self.state().overdue_at;
+        let before: Option<Time> = self.0.lock().overdue_at;
         self.expect_by(deadline);
         let result: T = look.await;
-        self.state().overdue_at = before;
+        self.0.lock().overdue_at = before;
         result
     }
 
     pub(super) fn is_expected(&self) -> bool {
-        self.state().overdue_at.is_some()
+        self.0.lock().overdue_at.is_some()
     }
 
     /// Unless `is_due`, the interval has its backup, and only the log archive wants another one.
     pub(super) fn fail(&self, error: String, is_due: bool) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         (state.error, state.overdue_at) = (Some(error), state.overdue_at.filter(|_| is_due));
     }
 
     /// Records that no backup is due.
     pub(super) fn settle(&self, newest: Option<u64>, retention_error: Option<String>) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if let Some(error) = retention_error.as_ref().filter(|_| state.retention_error.is_none()) {
             tracing::warn!(error, "cannot delete old backups");
         }
@@ -63,22 +59,22 @@ impl Progress {
     }
 
     pub(super) fn set_local_notice(&self, notice: Option<String>) {
-        let before = std::mem::replace(&mut self.state().local_notice, notice.clone());
+        let before = std::mem::replace(&mut self.0.lock().local_notice, notice.clone());
         if let (None, Some(notice)) = (before, notice) {
             tracing::warn!("{notice}");
         }
     }
 
     pub(super) fn local_notice(&self) -> Option<String> {
-        self.state().local_notice.clone()
+        self.0.lock().local_notice.clone()
     }
 
     pub(super) fn newest(&self) -> Option<u64> {
-        self.state().newest
+        self.0.lock().newest
     }
 
     pub(super) fn alarm(&self, now: Time) -> Option<Alarm> {
-        let state = self.state();
+        let state = self.0.lock();
         if state.overdue_at.is_none_or(|at| at > now) {
             let message = format!(
                 "Old backups pile up: {}. Let the node read and delete them, or move them away. If something \

@@ -2,8 +2,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
 };
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::connection::Channel;
 use crate::{
@@ -29,8 +31,7 @@ impl Addresses {
     }
 
     pub(super) fn known(&self) -> MutexGuard<'_, BTreeMap<NodeId, String>> {
-        // Only our own code runs under this lock, so the map is valid even if the lock is poisoned.
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     /// Tries the known address of a peer, or else `in_use`, and then the addresses that the groups ask for.

@@ -7,10 +7,12 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::poll_fn,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll, Waker},
     time::Duration,
 };
+
+use parking_lot::Mutex;
 
 use super::addresses::Addresses;
 use crate::{
@@ -111,7 +113,7 @@ impl Connection {
     /// Changes the state, and wakes the task of the connection.
     fn change(&self, change: impl FnOnce(&mut State)) {
         let task = {
-            let mut state = self.lock();
+            let mut state = self.0.lock();
             change(&mut state);
             state.task.take()
         };
@@ -121,16 +123,11 @@ impl Connection {
     /// Changes the state, and wakes all groups that wait for this.
     fn inform_groups(&self, change: impl FnOnce(&mut State)) {
         let (groups, full) = {
-            let mut state = self.lock();
+            let mut state = self.0.lock();
             change(&mut state);
             (std::mem::take(&mut state.groups), std::mem::take(&mut state.full))
         };
         groups.into_values().chain(full).for_each(Waker::wake);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // Only our own code runs under this lock, so the state is valid even if the lock is poisoned.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -188,8 +185,8 @@ async fn run(
         let since = runtime.now();
         let error = match opened {
             Ok((link, address)) => {
-                connection.lock().address.clone_from(&address);
-                connection.lock().disk = link.disk();
+                connection.0.lock().address.clone_from(&address);
+                connection.0.lock().disk = link.disk();
                 tracing::info!(%node, %peer, %address, ?channel, "connected");
                 failure_logged = false;
                 let check = |link: &dyn PeerLink| addresses.check(peer, &address, link);
@@ -223,7 +220,7 @@ impl Connection {
     /// connection is no longer needed.
     async fn needed(&self) -> Option<(String, BTreeSet<String>)> {
         poll_fn(|context| {
-            let mut state = self.lock();
+            let mut state = self.0.lock();
             if state.is_stopped {
                 return Poll::Ready(None);
             }
@@ -252,7 +249,7 @@ impl Connection {
         timer.reset(runtime.now().after(CHECK_EVERY));
         loop {
             let next = poll_fn(|context| {
-                let mut state = self.lock();
+                let mut state = self.0.lock();
                 if !state.outbox.is_empty() {
                     std::mem::swap(&mut state.outbox, &mut batch);
                     state.batches += 1;
@@ -292,13 +289,13 @@ impl Sender {
     /// Waits until the connection is open, or until an attempt to open it has failed.
     pub(super) async fn open(connection: Arc<Connection>, address: &str) -> Result<Sender, TransportError> {
         let (id, failures) = {
-            let mut state = connection.lock();
+            let mut state = connection.0.lock();
             state.senders += 1;
             (state.senders, state.failures)
         };
         let mut sender = Sender { connection, id, number: 0, batch: 0, bytes: 0 };
         sender.number = poll_fn(|context| {
-            let mut state = sender.connection.lock();
+            let mut state = sender.connection.0.lock();
             if let Some(number) = state.open {
                 return Poll::Ready(Ok(number));
             }
@@ -319,18 +316,18 @@ impl Sender {
 
     /// Returns the address at which the connection has reached the peer.
     pub(super) fn address(&self) -> String {
-        self.connection.lock().address.clone()
+        self.connection.0.lock().address.clone()
     }
 
     pub(super) fn disk(&self) -> Option<(GroupId, u64)> {
-        self.connection.lock().disk
+        self.connection.0.lock().disk
     }
 
     /// Adds messages to the next batch. Waits while this group's part of the batch is full.
     pub(super) async fn send(&mut self, messages: Vec<Envelope>) -> Result<(), TransportError> {
         let mut messages = messages.into_iter().peekable();
         poll_fn(|context| {
-            let mut state = self.connection.lock();
+            let mut state = self.connection.0.lock();
             if state.open != Some(self.number) {
                 return Poll::Ready(Err(state.error()));
             }
@@ -357,7 +354,7 @@ impl Sender {
 
     /// Returns `Ready` when the connection has ended.
     pub(super) fn poll_closed(&self, context: &Context<'_>) -> Poll<TransportError> {
-        let mut state = self.connection.lock();
+        let mut state = self.connection.0.lock();
         if state.open != Some(self.number) {
             return Poll::Ready(state.error());
         }
@@ -368,7 +365,7 @@ impl Sender {
 
 impl Drop for Sender {
     fn drop(&mut self) {
-        let waker = self.connection.lock().groups.remove(&self.id);
+        let waker = self.connection.0.lock().groups.remove(&self.id);
         // Drop it without holding the lock, because it may drop its task.
         drop(waker);
     }

@@ -2,11 +2,12 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
 };
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 
 use super::{
     addresses::Addresses,
@@ -45,19 +46,14 @@ impl SharedTransport {
     fn peer(&self, to: NodeId) -> Peer {
         let start = |channel| Connection::start(channel, (self.from, to), &self.addresses, &self.runtime);
         let new = || Peer { main: start(Channel::Main), elections: start(Channel::Elections) };
-        self.peers().entry(to).or_insert_with(new).clone()
-    }
-
-    fn peers(&self) -> MutexGuard<'_, BTreeMap<NodeId, Peer>> {
-        // Only our own code runs under this lock, so the state is valid even if the lock is poisoned.
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.peers.lock().entry(to).or_insert_with(new).clone()
     }
 }
 
 impl Drop for SharedTransport {
     /// The connections end when no group needs them any more.
     fn drop(&mut self) {
-        for peer in self.peers().values() {
+        for peer in self.peers.lock().values() {
             peer.main.stop();
             peer.elections.stop();
         }

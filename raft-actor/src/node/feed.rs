@@ -7,11 +7,12 @@ use std::{
     collections::{BTreeMap, VecDeque},
     fmt,
     marker::PhantomData,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{Consistency, Node, Untyped, downcast};
@@ -131,7 +132,7 @@ impl<E: Serialize + DeserializeOwned> FeedReader<E> {
                 (self.last, self.after) = (number, number);
                 return Ok(event);
             }
-            let pending = self.pending.get_mut().unwrap_or_else(PoisonError::into_inner);
+            let pending = self.pending.get_mut();
             let fetch = || self.source.clone().next_page(self.last, self.last >= self.began_at);
             let page = pending.get_or_insert_with(fetch).await;
             *pending = None;
@@ -250,7 +251,7 @@ impl Sources {
 
     /// Makes all readers fetch their next events from the state.
     pub(super) fn purge(&self) {
-        let sources = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let sources = self.0.lock();
         sources.values().filter_map(Weak::upgrade).for_each(|source| source.purge());
     }
 
@@ -261,7 +262,7 @@ impl Sources {
         fetch: Fetch,
         after: u64,
     ) -> Arc<Source> {
-        let mut sources = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sources = self.0.lock();
         let known = sources.entry(shard).or_default();
         known.upgrade().unwrap_or_else(|| {
             let source = Arc::new(Source::new(runtime.clone(), fetch, after));

@@ -3,11 +3,13 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
+
+use parking_lot::Mutex;
 
 use super::Shared;
 use crate::{
@@ -29,14 +31,9 @@ pub(super) struct Failures {
 
 impl Failures {
     pub(super) fn by_name(&self, now: Time) -> BTreeMap<String, String> {
-        let reports = self.lock();
+        let reports = self.reports.lock();
         let failing = reports.values().filter(|(.., from)| *from <= now);
         failing.map(|(name, reason, _)| ((*name).to_owned(), reason.clone())).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Reports> {
-        // Only our own code runs under this lock, so the state is valid even if the lock is poisoned.
-        self.reports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -70,7 +67,7 @@ impl Retry {
         let now = self.node.runtime.now();
         let since = *self.failing_since.get_or_insert(now);
         if now.since(since) >= self.grace {
-            self.node.failures.lock().insert(self.id, (self.name, reason, now));
+            self.node.failures.reports.lock().insert(self.id, (self.name, reason, now));
         }
         let runtime = &self.node.runtime;
         sleep(runtime, self.backoff.next(runtime.random())).await;
@@ -80,13 +77,13 @@ impl Retry {
     /// blocked.
     pub(super) fn fails_after(mut self, time: Duration, reason: &str) -> Retry {
         let from = *self.failing_since.insert(self.node.runtime.now().after(time));
-        self.node.failures.lock().insert(self.id, (self.name, reason.to_owned(), from));
+        self.node.failures.reports.lock().insert(self.id, (self.name, reason.to_owned(), from));
         self
     }
 
     pub(super) fn succeeded(&mut self) {
         if self.failing_since.take().is_some() {
-            self.node.failures.lock().remove(&self.id);
+            self.node.failures.reports.lock().remove(&self.id);
             self.backoff.reset();
         }
     }

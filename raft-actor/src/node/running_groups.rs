@@ -4,11 +4,12 @@ use std::{
     any::{Any, TypeId},
     collections::BTreeMap,
     marker::PhantomData,
-    sync::{Arc, OnceLock, PoisonError, RwLock},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
 use async_trait::async_trait;
+use parking_lot::RwLock;
 
 use super::{AnyNode, Node, Shared, any::Untyped};
 use crate::{
@@ -76,7 +77,7 @@ impl RunningGroups {
 
     /// Reserves the id of a group that starts.
     pub(crate) fn reserve(self: Arc<Self>, group: GroupId) -> Result<Reservation, StartError> {
-        let mut groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
+        let mut groups = self.groups.write();
         let is_running = |(node, _): &Running| !node.has_stopped();
         if groups.get(&group).is_some_and(|running| running.as_ref().is_none_or(is_running)) {
             return Err(StartError::GroupIsRunning { group });
@@ -88,8 +89,7 @@ impl RunningGroups {
 
     /// Takes a group out. Its id stays reserved until the reservation is dropped.
     pub(crate) fn take(self: Arc<Self>, group: GroupId) -> Option<(Arc<dyn AnyNode>, Reservation)> {
-        let (node, _) =
-            self.groups.write().unwrap_or_else(PoisonError::into_inner).get_mut(&group)?.take()?;
+        let (node, _) = self.groups.write().get_mut(&group)?.take()?;
         Some((node, Reservation { groups: self, group }))
     }
 
@@ -104,7 +104,7 @@ impl RunningGroups {
 
     /// Returns all groups that have started, including those that have stopped since.
     pub(crate) fn all(&self) -> BTreeMap<GroupId, Arc<dyn AnyNode>> {
-        let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
+        let groups = self.groups.read();
         groups
             .iter()
             .filter_map(|(group, running)| Some((*group, running.as_ref()?.0.clone() as _)))
@@ -116,26 +116,26 @@ impl RunningGroups {
     }
 
     fn with_type(&self, group: GroupId, machine_type: TypeId) -> Option<Arc<Shared>> {
-        let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
+        let groups = self.groups.read();
         let (node, _) = groups.get(&group)?.as_ref()?;
         (node.0.machine_type.id == machine_type).then(|| node.0.clone())
     }
 
     /// Returns the number of groups, including those that are starting.
     pub(crate) fn count(&self) -> usize {
-        self.groups.read().unwrap_or_else(PoisonError::into_inner).len()
+        self.groups.read().len()
     }
 
     /// Returns whether any group accepts messages from `peer`.
     pub(crate) fn accepts_peer(&self, peer: NodeId) -> bool {
-        let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
+        let groups = self.groups.read();
         let mut running = groups.values().flatten().peekable();
         running.peek().is_none() || running.any(|(node, _)| node.accepts_peer(peer))
     }
 
     /// Returns the disk that a group expects of a peer.
     pub(crate) fn expected_disk(&self, group: GroupId, peer: NodeId) -> Option<Arc<ExpectedDisk>> {
-        let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
+        let groups = self.groups.read();
         // A group that has stopped no longer follows the members.
         let (node, _) = groups.get(&group)?.as_ref().filter(|(node, _)| !node.has_stopped())?;
         node.0.expected_peers.disk_of(peer)
@@ -159,7 +159,7 @@ impl Inbox for RunningGroups {
         }
         // This sort keeps the order of messages to the same group.
         batch.sort_by_key(|envelope| envelope.group);
-        let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
+        let groups = self.groups.read();
         while let Some(group) = batch.last().map(|envelope| envelope.group) {
             let messages = batch.split_off(batch.partition_point(|envelope| envelope.group < group));
             match groups.get(&group) {
@@ -195,7 +195,7 @@ impl Inbox for RunningGroups {
     }
 
     fn disk(&self) -> Option<(GroupId, u64)> {
-        let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
+        let groups = self.groups.read();
         groups.values().next()?.as_ref()?.1.disk()
     }
 }
@@ -210,7 +210,7 @@ impl Reservation {
     /// Adds the node, which has started.
     pub(super) fn use_for(self, node: Node<Untyped>) {
         let inbox = node.inbox();
-        let mut groups = self.groups.groups.write().unwrap_or_else(PoisonError::into_inner);
+        let mut groups = self.groups.groups.write();
         groups.insert(self.group, Some((Arc::new(node), inbox)));
         drop(groups);
         self.groups.is_closed.wake();
@@ -219,7 +219,7 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        let mut groups = self.groups.groups.write().unwrap_or_else(PoisonError::into_inner);
+        let mut groups = self.groups.groups.write();
         if let Some(None) = groups.get(&self.group) {
             groups.remove(&self.group);
         }

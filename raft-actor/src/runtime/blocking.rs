@@ -8,10 +8,11 @@
 use std::{
     collections::VecDeque,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     runtime::{Builder, Handle, Runtime},
     sync::oneshot,
@@ -63,7 +64,7 @@ impl Workers {
     /// Implements [`Runtime::blocking`](super::Runtime::blocking).
     pub(super) fn run(&self, work: BlockingWork) -> BoxFuture<'static, ()> {
         let (running, ended) = oneshot::channel::<()>();
-        let mut queue: MutexGuard<'_, Queue> = self.lock();
+        let mut queue: MutexGuard<'_, Queue> = self.0.queue.lock();
         queue.waiting.push_back((work, running));
         self.start_worker_if_needed(queue);
         Box::pin(async move { _ = ended.await })
@@ -89,11 +90,6 @@ impl Workers {
             });
         }
     }
-
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        // No foreign code runs while the lock is held, so the queue is intact even if the lock is poisoned.
-        self.0.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// tokio panics if its pool has no thread, and can't start one.
@@ -107,14 +103,14 @@ struct StartingWorker(Option<Workers>);
 impl StartingWorker {
     fn run(mut self) {
         let Some(workers) = self.0.take() else { return };
-        let mut queue: MutexGuard<'_, Queue> = workers.lock();
+        let mut queue: MutexGuard<'_, Queue> = workers.0.queue.lock();
         queue.is_starting = false;
         while let Some((work, running)) = queue.waiting.pop_front() {
             workers.start_worker_if_needed(queue);
             // The panic hook has already reported a panic.
             let _ = catch_unwind(AssertUnwindSafe(work));
             drop(running);
-            queue = workers.lock();
+            queue = workers.0.queue.lock();
         }
     }
 }
@@ -122,7 +118,7 @@ impl StartingWorker {
 impl Drop for StartingWorker {
     fn drop(&mut self) {
         if let Some(workers) = &self.0 {
-            let dropped: Queue = std::mem::take(&mut *workers.lock());
+            let dropped: Queue = std::mem::take(&mut *workers.0.queue.lock());
             // Drop the work without holding the lock, because that can start other work.
             drop(dropped);
         }

@@ -3,9 +3,11 @@
 use std::{
     collections::VecDeque,
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll, Waker},
 };
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// The maximum number of messages per batch. The limit keeps a busy actor from blocking the other actors of
 /// its thread.
@@ -58,7 +60,7 @@ impl<M> Addr<M> {
     #[inline(always)]
     fn push(&self, message: M, is_bounded: bool) -> Result<(), SendError<M>> {
         let reader = {
-            let mut queue = self.lock();
+            let mut queue = self.0.lock();
             if queue.closed {
                 return Err(SendError::Closed(message));
             }
@@ -74,7 +76,7 @@ impl<M> Addr<M> {
 
     /// Returns the number of waiting messages.
     pub fn len(&self) -> usize {
-        self.lock().messages.len()
+        self.0.lock().messages.len()
     }
 
     /// Returns whether the mailbox is empty.
@@ -84,22 +86,22 @@ impl<M> Addr<M> {
 
     /// Returns whether the actor has stopped.
     pub fn is_closed(&self) -> bool {
-        self.lock().closed
+        self.0.lock().closed
     }
 
     /// Moves waiting messages to `batch`, until it contains [`BATCH_MAX`].
     pub(super) fn take(&self, batch: &mut Vec<M>) {
-        take_all(self.lock(), batch);
+        take_all(self.0.lock(), batch);
     }
 
     /// Removes and returns all waiting messages.
     pub(crate) fn take_queue(&self) -> VecDeque<M> {
-        std::mem::take(&mut self.lock().messages)
+        std::mem::take(&mut self.0.lock().messages)
     }
 
     /// Like [`Addr::take`], but waits until there is a message.
     pub(super) fn poll_take(&self, batch: &mut Vec<M>, context: &mut Context<'_>) -> Poll<()> {
-        let mut queue = self.lock();
+        let mut queue = self.0.lock();
         if queue.messages.is_empty() {
             queue.remember(context);
             return Poll::Pending;
@@ -110,7 +112,7 @@ impl<M> Addr<M> {
 
     /// Returns `Ready` if a message is waiting.
     pub(super) fn poll_ready(&self, context: &mut Context<'_>) -> Poll<()> {
-        let mut queue = self.lock();
+        let mut queue = self.0.lock();
         if !queue.messages.is_empty() {
             return Poll::Ready(());
         }
@@ -121,18 +123,13 @@ impl<M> Addr<M> {
     /// Closes the mailbox and drops all waiting messages.
     pub(super) fn close(&self) {
         let left = {
-            let mut queue = self.lock();
+            let mut queue = self.0.lock();
             queue.closed = true;
             (std::mem::take(&mut queue.messages), queue.reader.take())
         };
         // Drop these without holding the lock. A dropped reply channel wakes its caller, which may send
         // again, and a dropped waker may drop its task.
         drop(left);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queue<M>> {
-        // No foreign code runs while the lock is held, so the queue is intact even if the lock is poisoned.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,10 +1,11 @@
 //! A value whose changes tasks can wait for. Unlike `tokio::sync::watch`, it wakes them in a fixed order.
 
 use std::sync::{
-    Arc, PoisonError, RwLock,
+    Arc,
     atomic::{AtomicBool, Ordering},
 };
 
+use parking_lot::RwLock;
 use tokio::sync::Notify;
 
 /// Owns the value. Each read clones it, so put large values into an `Arc`.
@@ -27,7 +28,7 @@ impl<T: Clone> Watch<T> {
     }
 
     pub(crate) fn set(&self, value: T) {
-        *self.0.value.write().unwrap_or_else(PoisonError::into_inner) = value;
+        *self.0.value.write() = value;
         self.wake();
     }
 
@@ -64,8 +65,7 @@ impl<T: Clone> Watcher<T> {
 
 impl<T: Clone> Shared<T> {
     fn get(&self) -> T {
-        // The value is only ever replaced as a whole, so it is valid even if the lock is poisoned.
-        self.value.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.value.read().clone()
     }
 }
 

@@ -7,18 +7,18 @@ mod peers;
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU32, Ordering},
     },
     time::Duration,
 };
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 
 pub(super) use self::parts::{Pace, PartSize, ShardCopy, download, export, part_of};
 use self::peers::Peers;
 use super::{
-    lock,
     requests::{Input, Outcome, Owner, Reply, Request, Target, read_error, unreachable, write_error},
     state::{Application, GroupCommand, LocalReplicas, MapMachine, Replica, ShardMap, allowed_version},
 };
@@ -255,7 +255,7 @@ impl Router {
     async fn await_successor(&self, node: NodeId, group: GroupId) {
         let (runtime, silence) = (self.runtime(), self.config.election_timeout_min);
         sleep(runtime, silence / 2).await;
-        let search = lock(&self.routes).searches.entry(group).or_default().clone();
+        let search = self.routes.lock().searches.entry(group).or_default().clone();
         let _turn = search.lock().await;
         let leads = |member| async move {
             let reply = self.forward(member, Target::NODE, Request::Leads(group)).await;
@@ -350,13 +350,13 @@ impl Router {
     }
 
     pub(super) fn reported_leader(&self, group: GroupId) -> Option<NodeId> {
-        lock(&self.routes).leaders.get(&group).copied()
+        self.routes.lock().leaders.get(&group).copied()
     }
 
     pub(super) fn set_leader(&self, group: GroupId, leader: Option<NodeId>) {
         match leader {
-            Some(leader) => lock(&self.routes).leaders.insert(group, leader),
-            None => lock(&self.routes).leaders.remove(&group),
+            Some(leader) => self.routes.lock().leaders.insert(group, leader),
+            None => self.routes.lock().leaders.remove(&group),
         };
     }
 

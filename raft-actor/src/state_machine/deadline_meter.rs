@@ -7,11 +7,13 @@
 use std::{
     cell::Cell,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
+
+use parking_lot::Mutex;
 
 use crate::types::{ClusterTime, Time};
 
@@ -71,12 +73,12 @@ impl DeadlineMeter {
     }
 
     pub(crate) fn key_usage(&self, now: Time) -> [u64; 2] {
-        let usage = *self.key_usage.lock().unwrap_or_else(PoisonError::into_inner);
+        let usage = *self.key_usage.lock();
         usage.map(|(percent, until)| if now < until { percent } else { 0 })
     }
 
     pub(crate) fn slow_read(&self, now: Time) -> Option<String> {
-        let (name, took, until) = *self.slowest_read.lock().unwrap_or_else(PoisonError::into_inner);
+        let (name, took, until) = *self.slowest_read.lock();
         let name: &str = name.trim_end_matches("::{{closure}}");
         (now < until).then(|| format!("the read `{name}` has taken {:.1} s", took.as_secs_f64()))
     }
@@ -84,7 +86,7 @@ impl DeadlineMeter {
     pub(crate) fn note_read(&self, name: &'static str, took: Duration) {
         if took >= SLOW_READ {
             let now: Time = (self.clock)();
-            let mut slowest = self.slowest_read.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut slowest = self.slowest_read.lock();
             let (slowest_name, slowest_time, until) = *slowest;
             if took >= slowest_time || name == slowest_name || now >= until {
                 *slowest = (name, took, now.after(USAGE_TIME));
@@ -114,7 +116,7 @@ impl DeadlineMeter {
         if now.since(began) < SLOW_CALL {
             return;
         }
-        let (end, total) = &mut *self.window.lock().unwrap_or_else(PoisonError::into_inner);
+        let (end, total) = &mut *self.window.lock();
         if began >= *end {
             (*end, *total) = (began.after(WINDOW), Duration::ZERO);
         }
@@ -129,7 +131,7 @@ impl DeadlineMeter {
 /// Notes the count and the limit with which a new key has arrived, for all keys and for those of its user.
 pub(crate) fn note_key_usage(counts: [(u64, u64); 2]) {
     let Some(meter) = METER.take() else { return };
-    let (now, mut usage) = ((meter.clock)(), meter.key_usage.lock().unwrap_or_else(PoisonError::into_inner));
+    let (now, mut usage) = ((meter.clock)(), meter.key_usage.lock());
     for (highest, (count, limit)) in usage.iter_mut().zip(counts) {
         let percent: u64 = (count * 100).checked_div(limit).map_or(100, |it| it.min(100));
         if percent >= highest.0 || now >= highest.1 {

@@ -3,14 +3,9 @@
 //! The default `check_snapshot` has no instance to restore, and tests nothing. It says so in a thread-local
 //! variable, which passes through state machines that wrap others.
 
-use std::{
-    any::TypeId,
-    cell::Cell,
-    collections::BTreeMap,
-    io::Read,
-    sync::{Mutex, PoisonError},
-};
+use std::{any::TypeId, cell::Cell, collections::BTreeMap, io::Read};
 
+use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{Encoding, StateMachine, StateMachineError, discard, guarded};
@@ -43,7 +38,7 @@ pub(crate) fn is_unchecked(
 }
 
 pub(super) fn keep_scratch_state<S: Serialize + 'static>(state: &S) {
-    let mut states = SCRATCH_STATES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut states = SCRATCH_STATES.lock();
     states.entry(TypeId::of::<S>()).or_insert_with(|| guarded(|| Encoding::encode_row_value(state)));
 }
 
@@ -54,8 +49,7 @@ pub(super) fn check<S: StateMachine + Serialize + DeserializeOwned>(
     if !is_unchecked(|| S::check_snapshot(reader))? {
         return Ok(());
     }
-    let bytes =
-        SCRATCH_STATES.lock().unwrap_or_else(PoisonError::into_inner).get(&TypeId::of::<S>()).cloned();
+    let bytes = SCRATCH_STATES.lock().get(&TypeId::of::<S>()).cloned();
     let decoded = guarded(|| Encoding::decode_row_value::<S>(&bytes.ok_or("it has taken no snapshot")??));
     let mut scratch = decoded.map_err(|cause| {
         format!("cannot copy the initial state to test `restore`: {cause}; implement `check_snapshot`")

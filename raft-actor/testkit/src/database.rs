@@ -1,11 +1,9 @@
 //! A state machine that stores its state in a database, for tests with restarts and power failures.
 
-use std::{
-    io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{io, sync::Arc};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::stored::OwnDatabase;
 use raft_actor::{
@@ -45,22 +43,17 @@ impl MemoryDatabase {
 
     /// Simulates a power failure: all commits since the last flush are lost.
     pub fn cut_power(&self) {
-        let mut content = self.content();
+        let mut content = self.0.lock();
         content.committed = content.flushed.clone();
     }
 
     /// Returns an independent copy of the database.
     pub fn copy(&self) -> MemoryDatabase {
-        MemoryDatabase(Arc::new(Mutex::new(self.content().clone())))
-    }
-
-    fn content(&self) -> MutexGuard<'_, Content> {
-        // Only our own code runs under this lock, so the content is consistent even if the lock is poisoned.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        MemoryDatabase(Arc::new(Mutex::new(self.0.lock().clone())))
     }
 
     fn commit(&self, state: Bytes, changes: impl IntoIterator<Item = RecordChange>) {
-        let mut content = self.content();
+        let mut content = self.0.lock();
         content.committed.state = Some(state);
         for (key, value) in changes {
             match value {
@@ -148,7 +141,7 @@ impl<M: StateMachine> BatchStateMachine for DurableMachine<M> {
 
     fn load_records(&mut self) -> Result<Option<Records>, StateMachineError> {
         let Some(database) = &self.database else { return self.own().map_or(Ok(None), OwnDatabase::records) };
-        let Saved { state, records } = database.content().committed.clone();
+        let Saved { state, records } = database.0.lock().committed.clone();
         match state {
             Some(state) => self.machine.restore(&mut &state[..])?,
             // If `restore` fails later, the state machine returns to this state.
@@ -159,7 +152,7 @@ impl<M: StateMachine> BatchStateMachine for DurableMachine<M> {
 
     fn sync(&mut self) -> Result<(), StateMachineError> {
         if let Some(database) = &self.database {
-            let mut content = database.content();
+            let mut content = database.0.lock();
             content.flushed = content.committed.clone();
         }
         self.own().map_or(Ok(()), OwnDatabase::sync)
@@ -182,7 +175,7 @@ impl<M: StateMachine> BatchStateMachine for DurableMachine<M> {
             return Err(error);
         }
         let state = Some(self.encode_state()?);
-        database.content().committed = Saved { state, records: records.clone() };
+        database.0.lock().committed = Saved { state, records: records.clone() };
         Ok(())
     }
 

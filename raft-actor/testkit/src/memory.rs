@@ -3,11 +3,12 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use raft_actor::{
     entry::{Entries, Entry, LogState, LogWrite, SnapshotMeta, SnapshotView, TermMap},
@@ -29,13 +30,13 @@ impl MemoryGroupStorage {
 
 impl GroupStorage for MemoryGroupStorage {
     fn open(&self, group: GroupId) -> Result<Storages, StorageError> {
-        let mut groups = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut groups = self.0.lock();
         let (log, snapshots) = groups.entry(group).or_default().clone();
         Ok(Storages { log: Box::new(log), snapshots: Box::new(snapshots) })
     }
 
     fn remove(&self, group: GroupId) -> Result<(), StorageError> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&group);
+        self.0.lock().remove(&group);
         Ok(())
     }
 }
@@ -71,23 +72,18 @@ impl MemoryLog {
     /// Sets the incarnation, which a real storage chooses at random when it is created. With the default of
     /// 0, other nodes cannot distinguish this log from another one.
     pub fn with_incarnation(self, incarnation: u64) -> MemoryLog {
-        self.content().incarnation = incarnation;
+        self.content.lock().incarnation = incarnation;
         self
     }
 
     /// Returns an independent copy of the log, like a copy of a data directory.
     pub fn copy(&self) -> MemoryLog {
-        MemoryLog { content: Arc::new(Mutex::new(self.content().clone())) }
+        MemoryLog { content: Arc::new(Mutex::new(self.content.lock().clone())) }
     }
 
     /// Returns the state of the log, as `recover` does.
     pub fn state(&self) -> LogState {
-        self.content().state()
-    }
-
-    fn content(&self) -> MutexGuard<'_, LogContent> {
-        // Our code never panics while it holds this lock. If a test does, it has failed anyway.
-        self.content.lock().unwrap_or_else(PoisonError::into_inner)
+        self.content.lock().state()
     }
 }
 
@@ -98,7 +94,7 @@ impl LogStorage for MemoryLog {
     }
 
     async fn write(&mut self, writes: &[LogWrite]) -> Result<(), StorageError> {
-        let mut content = self.content();
+        let mut content = self.content.lock();
         content.check(writes)?;
         for write in writes {
             content.write(write);
@@ -112,27 +108,27 @@ impl LogStorage for MemoryLog {
         last: LogIndex,
         bytes_max: u64,
     ) -> Result<Entries, StorageError> {
-        self.content().read(first, last, bytes_max)
+        self.content.lock().read(first, last, bytes_max)
     }
 
     async fn purge(&mut self, through: LogId) -> Result<(), StorageError> {
-        self.content().purge(through)
+        self.content.lock().purge(through)
     }
 
     async fn record_handover(&mut self, bytes: Vec<u8>) {
-        self.content().handover = bytes;
+        self.content.lock().handover = bytes;
     }
 
     async fn last_handover(&mut self) -> Vec<u8> {
-        self.content().handover.clone()
+        self.content.lock().handover.clone()
     }
 
     async fn record_applied(&mut self, last: LogId) {
-        self.content().applied = last;
+        self.content.lock().applied = last;
     }
 
     async fn last_applied(&mut self) -> LogId {
-        self.content().applied
+        self.content.lock().applied
     }
 }
 
@@ -308,31 +304,25 @@ impl MemorySnapshots {
 
     /// Returns an independent copy of the storage, like a copy of a data directory.
     pub fn copy(&self) -> MemorySnapshots {
-        MemorySnapshots { content: Arc::new(Mutex::new(self.content().clone())) }
+        MemorySnapshots { content: Arc::new(Mutex::new(self.content.lock().clone())) }
     }
 
     /// Returns all complete snapshots, sorted by the log position that they cover.
     pub fn all(&self) -> Vec<SnapshotMeta> {
         let mut all: Vec<SnapshotMeta> =
-            self.content().complete.values().map(|(snapshot, _)| snapshot.clone()).collect();
+            self.content.lock().complete.values().map(|(snapshot, _)| snapshot.clone()).collect();
         all.sort_by_key(|snapshot| (snapshot.last.index, snapshot.id));
         all
     }
 
     /// Returns the number of adopted snapshots that came from other nodes.
     pub fn received(&self) -> u64 {
-        self.content().received
+        self.content.lock().received
     }
 
     /// Returns whether a received snapshot is waiting to be adopted or discarded.
     pub fn is_one_set_aside(&self) -> bool {
-        self.content().set_aside.is_some()
-    }
-
-    fn content(&self) -> MutexGuard<'_, SnapshotContent> {
-        // Only our own code runs under this lock, so the contents are consistent even if the lock is
-        // poisoned.
-        self.content.lock().unwrap_or_else(PoisonError::into_inner)
+        self.content.lock().set_aside.is_some()
     }
 }
 
@@ -362,12 +352,12 @@ impl SnapshotStorage for MemorySnapshots {
             source,
         })?;
         snapshot.size_bytes = bytes.len() as u64;
-        self.content().complete.insert(snapshot.id, (snapshot.clone(), bytes.into()));
+        self.content.lock().complete.insert(snapshot.id, (snapshot.clone(), bytes.into()));
         Ok(snapshot)
     }
 
     async fn read_chunk(&self, id: u64, offset: u64, bytes_max: u64) -> Result<Option<Bytes>, StorageError> {
-        let content = self.content();
+        let content = self.content.lock();
         let Some((_, bytes)) = content.complete.get(&id) else { return Ok(None) };
         let start = offset.min(bytes.len() as u64) as usize;
         let end = offset.saturating_add(bytes_max).min(bytes.len() as u64) as usize;
@@ -380,7 +370,7 @@ impl SnapshotStorage for MemorySnapshots {
         offset: u64,
         data: Bytes,
     ) -> Result<u64, StorageError> {
-        let mut content = self.content();
+        let mut content = self.content.lock();
         if content.find(snapshot.id).is_some() {
             return Ok(snapshot.size_bytes);
         }
@@ -396,7 +386,7 @@ impl SnapshotStorage for MemorySnapshots {
     }
 
     async fn finish_receive(&self, snapshot: &SnapshotMeta) -> Result<(), StorageError> {
-        let mut content = self.content();
+        let mut content = self.content.lock();
         if content.find(snapshot.id).is_some() {
             return Ok(());
         }
@@ -412,7 +402,7 @@ impl SnapshotStorage for MemorySnapshots {
     }
 
     async fn adopt_received(&self, snapshot: &SnapshotMeta) -> Result<(), StorageError> {
-        let mut content = self.content();
+        let mut content = self.content.lock();
         if let Some(received) = content.set_aside.take_if(|(other, _)| other == snapshot) {
             content.complete.insert(snapshot.id, received);
             content.received += 1;
@@ -424,12 +414,12 @@ impl SnapshotStorage for MemorySnapshots {
     }
 
     async fn discard_received(&self, snapshot: &SnapshotMeta) -> Result<(), StorageError> {
-        self.content().set_aside.take_if(|(other, _)| other == snapshot);
+        self.content.lock().set_aside.take_if(|(other, _)| other == snapshot);
         Ok(())
     }
 
     async fn open(&self, id: u64) -> Result<Box<dyn io::Read + Send>, StorageError> {
-        match self.content().find(id) {
+        match self.content.lock().find(id) {
             Some(bytes) => Ok(Box::new(io::Cursor::new(bytes.clone()))),
             None => Err(StorageError::Contract(format!("there is no snapshot {id:016x}"))),
         }
@@ -437,7 +427,7 @@ impl SnapshotStorage for MemorySnapshots {
 
     async fn retain(&self, ids: &[u64]) -> Result<(), StorageError> {
         let newest = self.all().pop().map(|snapshot| snapshot.id);
-        self.content().complete.retain(|id, _| Some(*id) == newest || ids.contains(id));
+        self.content.lock().complete.retain(|id, _| Some(*id) == newest || ids.contains(id));
         Ok(())
     }
 }

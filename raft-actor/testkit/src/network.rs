@@ -21,12 +21,13 @@ use std::{
     fmt,
     future::poll_fn,
     ops::RangeInclusive,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll, Waker},
     time::Duration,
 };
 
 use async_trait::async_trait;
+use parking_lot::{Mutex, MutexGuard};
 
 use raft_actor::{
     message::Envelope,
@@ -136,13 +137,13 @@ impl Network {
     /// Lets the unused id `machine` stand for a second process with the id `node`. That process has the
     /// [address](Network::address) of `machine`, and all other methods know it as `machine`.
     pub fn host(&self, machine: NodeId, node: NodeId) {
-        self.lock().hosted.insert(machine, node);
+        self.0.state.lock().hosted.insert(machine, node);
     }
 
     /// Makes `node` reachable and delivers its messages to `inbox`. Links to an earlier run of the node
     /// break.
     pub fn attach(&self, node: NodeId, inbox: Arc<dyn Inbox>) {
-        let mut state = self.lock();
+        let mut state = self.0.state.lock();
         state.generations += 1;
         let generation = state.generations;
         state.attached.insert(node, (generation, inbox));
@@ -152,7 +153,7 @@ impl Network {
     /// Makes `node` unreachable and breaks all links to it, as if its process had ended.
     pub fn detach(&self, node: NodeId) {
         let detached = {
-            let mut state = self.lock();
+            let mut state = self.0.state.lock();
             state.wake_watchers(node);
             state.attached.remove(&node)
         };
@@ -162,22 +163,22 @@ impl Network {
 
     /// Cuts the network between `a` and `b` in both directions.
     pub fn partition(&self, a: NodeId, b: NodeId) {
-        self.lock().cuts.extend([(a, b), (b, a)]);
+        self.0.state.lock().cuts.extend([(a, b), (b, a)]);
     }
 
     /// Cuts one direction: messages from `from` no longer reach `to`.
     pub fn cut(&self, from: NodeId, to: NodeId) {
-        self.lock().cuts.insert((from, to));
+        self.0.state.lock().cuts.insert((from, to));
     }
 
     /// Ends the cut in this direction: messages from `from` reach `to` again.
     pub fn repair(&self, from: NodeId, to: NodeId) {
-        self.lock().cuts.remove(&(from, to));
+        self.0.state.lock().cuts.remove(&(from, to));
     }
 
     /// Delays all messages from `from` to `to` by this additional time. The default is zero.
     pub fn slow(&self, from: NodeId, to: NodeId, by: Duration) {
-        let slow = &mut self.lock().slow;
+        let slow = &mut self.0.state.lock().slow;
         if by.is_zero() {
             slow.remove(&(from, to));
         } else {
@@ -188,30 +189,37 @@ impl Network {
     /// Limits each direction between two nodes to this rate, which their links and groups share. A message
     /// arrives only when its last byte has. The default is 0, which means no limit.
     pub fn bandwidth(&self, bytes_per_second: u64) {
-        self.lock().bandwidth = bytes_per_second;
+        self.0.state.lock().bandwidth = bytes_per_second;
     }
 
     /// Returns how many bytes were sent to `node` while the [bandwidth](Network::bandwidth) was limited.
     pub fn bytes_carried_to(&self, node: NodeId) -> u64 {
-        self.lock().carried.iter().filter(|((_, to), _)| *to == node).map(|(_, (_, bytes))| bytes).sum()
+        self.0
+            .state
+            .lock()
+            .carried
+            .iter()
+            .filter(|((_, to), _)| *to == node)
+            .map(|(_, (_, bytes))| bytes)
+            .sum()
     }
 
     /// Stops `node` from reading, as if its process were suspended. A link to this node accepts part of the
     /// next batch and then waits until the node reads again. After one second, the link breaks.
     pub fn freeze(&self, node: NodeId) {
-        self.lock().frozen.insert(node);
+        self.0.state.lock().frozen.insert(node);
     }
 
     /// Lets a frozen node read again.
     pub fn thaw(&self, node: NodeId) {
-        let mut state = self.lock();
+        let mut state = self.0.state.lock();
         state.frozen.remove(&node);
         state.wake_watchers(node);
     }
 
     /// Ends all cuts and all other faults. Messages that are already delayed still arrive late.
     pub fn heal(&self) {
-        let mut state = self.lock();
+        let mut state = self.0.state.lock();
         state.cuts.clear();
         state.slow.clear();
         state.bandwidth = 0;
@@ -224,38 +232,33 @@ impl Network {
     /// Delays each batch by a random time from `range`. The messages of a link stay in order. The default is
     /// zero.
     pub fn delay(&self, range: RangeInclusive<Duration>) {
-        self.lock().faults.delay = range;
+        self.0.state.lock().faults.delay = range;
     }
 
     /// Loses each message with this probability. The link stays open. The default is 0.
     pub fn loss(&self, probability: f64) {
-        self.lock().faults.loss = probability;
+        self.0.state.lock().faults.loss = probability;
     }
 
     /// Delivers each message a second time, later, with this probability. The default is 0.
     pub fn duplicate(&self, probability: f64) {
-        self.lock().faults.duplicate = probability;
+        self.0.state.lock().faults.duplicate = probability;
     }
 
     /// Holds back each message with this probability, so that later messages overtake it. The default is 0.
     pub fn reorder(&self, probability: f64) {
-        self.lock().faults.reorder = probability;
+        self.0.state.lock().faults.reorder = probability;
     }
 
     /// Breaks the link on each send with this probability, after none, some or all messages of the batch have
     /// been delivered. The default is 0.
     pub fn tear(&self, probability: f64) {
-        self.lock().faults.tear = probability;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // Only our own code runs under this lock, so the state is consistent even if the lock is poisoned.
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock().faults.tear = probability;
     }
 
     /// Delivers a batch if the receiver is still reachable on this route.
     fn deliver(&self, route: Route, batch: Vec<Envelope>) {
-        let inbox = self.lock().inbox(route).ok();
+        let inbox = self.0.state.lock().inbox(route).ok();
         if let Some(inbox) = inbox {
             inbox.deliver(batch);
         }
@@ -274,7 +277,7 @@ impl Network {
 
 impl fmt::Debug for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let state = self.lock();
+        let state = self.0.state.lock();
         write!(f, "Network({} nodes, {} cuts)", state.attached.len(), state.cuts.len())
     }
 }
@@ -402,7 +405,7 @@ impl Transport for NetworkTransport {
 
     async fn evidence(&self, peer: NodeId, address: &str) -> Result<Evidence, TransportError> {
         let route = self.open(peer, address, false).await?.route;
-        let inbox = match self.network.lock() {
+        let inbox = match self.network.0.state.lock() {
             state if state.cuts.contains(&(route.to, route.from)) => Err(Lost::Cut),
             state => state.inbox(route),
         };
@@ -421,13 +424,13 @@ impl NetworkTransport {
     ) -> Result<NetworkLink, TransportError> {
         let address = address.to_owned();
         let named = address.strip_prefix("memory:");
-        let hosts_peer = |machine: &NodeId| self.network.lock().hosted.get(machine) == Some(&peer);
+        let hosts_peer = |machine: &NodeId| self.network.0.state.lock().hosted.get(machine) == Some(&peer);
         let to = named.and_then(|id| id.parse().ok()).map(NodeId).filter(hosts_peer).unwrap_or(peer);
         if let Some(found) = named.filter(|id| *id != to.to_string()) {
             let reason = format!("this is node {found}, not node {peer}");
             return Err(TransportError::Refused { peer, address, reason });
         }
-        let generation = self.network.lock().attached.get(&to).map(|(generation, _)| *generation);
+        let generation = self.network.0.state.lock().attached.get(&to).map(|(generation, _)| *generation);
         let route = match generation {
             Some(generation) => {
                 let route = Route { from: self.node, to, is_for_elections, generation };
@@ -435,7 +438,7 @@ impl NetworkTransport {
             }
             None => Err(Lost::NotAttached),
         };
-        match route.and_then(|route| self.network.lock().inbox(route).map(|inbox| (route, inbox))) {
+        match route.and_then(|route| self.network.0.state.lock().inbox(route).map(|inbox| (route, inbox))) {
             Ok((route, inbox)) => {
                 let network = self.network.clone();
                 let (disk, in_flight) = (inbox.disk(), Arc::default());
@@ -451,7 +454,7 @@ impl Network {
     /// Waits while the receiver is frozen. Fails if the receiver stops or remains frozen for too long.
     async fn until_read(&self, route: Route) -> Result<(), Lost> {
         let read = poll_fn(|task| {
-            let mut state = self.lock();
+            let mut state = self.0.state.lock();
             if !state.is_open(route) {
                 return Poll::Ready(Err(Lost::Broken));
             }
@@ -489,7 +492,7 @@ impl PeerLink for NetworkLink {
         if std::mem::replace(&mut self.broken, true) {
             return Err(self.unreachable(Lost::Broken));
         }
-        let is_limited = self.network.lock().bandwidth > 0 && !batch.is_empty();
+        let is_limited = self.network.0.state.lock().bandwidth > 0 && !batch.is_empty();
         match if is_limited { self.send_slowly(batch).await } else { self.send_all(batch).await } {
             Ok(()) => self.broken = false,
             // The batch is lost without an error. The next send finds the link broken.
@@ -500,7 +503,7 @@ impl PeerLink for NetworkLink {
     }
 
     fn poll_closed(&mut self, task: &mut Context<'_>) -> Poll<TransportError> {
-        let mut state = self.network.lock();
+        let mut state = self.network.0.state.lock();
         if state.is_open(self.route) {
             state.watch(self.route, task);
             return Poll::Pending;
@@ -521,14 +524,15 @@ impl NetworkLink {
     }
 
     fn is_busy(&self) -> bool {
-        lock(&self.in_flight).is_delivering
+        self.in_flight.lock().is_delivering
     }
 
     /// Like [`NetworkLink::send_all`], but each message first waits for the bandwidth.
     async fn send_slowly(&self, batch: &mut Vec<Envelope>) -> Result<(), Lost> {
         let runtime = &*self.network.0.runtime;
         for envelope in batch.iter() {
-            let due = self.network.lock().reserve(self.route, envelope.message.size_bytes(), runtime.now());
+            let due =
+                self.network.0.state.lock().reserve(self.route, envelope.message.size_bytes(), runtime.now());
             sleep_until(runtime, due).await;
             self.send_all(&mut vec![envelope.clone()]).await?;
         }
@@ -540,7 +544,7 @@ impl NetworkLink {
     async fn send_all(&self, batch: &mut Vec<Envelope>) -> Result<(), Lost> {
         let mut sent = 0;
         let interruption = {
-            let mut state = self.network.lock();
+            let mut state = self.network.0.state.lock();
             let inbox = state.inbox(self.route)?;
             let interruption = state.interruption(self.route.to, batch.len());
             if let Some((_, count)) = interruption {
@@ -556,7 +560,7 @@ impl NetworkLink {
             Some((Interruption::Tear, _)) => return Err(Lost::Broken),
             Some((Interruption::Freeze, _)) => self.network.until_read(self.route).await?,
         }
-        let state = self.network.lock();
+        let state = self.network.0.state.lock();
         let inbox = state.inbox(self.route)?;
         self.transmit(state, &*inbox, batch.drain(sent..).collect());
         batch.clear();
@@ -584,7 +588,7 @@ impl NetworkLink {
 
     /// Adds a batch behind those in flight. It never arrives before them.
     fn dispatch(&self, due: Time, batch: Vec<Envelope>) {
-        let mut in_flight = lock(&self.in_flight);
+        let mut in_flight = self.in_flight.lock();
         let due = in_flight.batches.back().map_or(due, |(last, _)| due.max(*last));
         in_flight.batches.push_back((due, batch));
         if !std::mem::replace(&mut in_flight.is_delivering, true) {
@@ -598,19 +602,15 @@ impl NetworkLink {
 async fn deliver_in_order(network: Network, route: Route, in_flight: Arc<Mutex<InFlight>>) {
     loop {
         let next = {
-            let mut in_flight = lock(&in_flight);
+            let mut in_flight = in_flight.lock();
             in_flight.is_delivering = !in_flight.batches.is_empty();
             in_flight.batches.front().map(|(due, _)| *due)
         };
         let Some(due) = next else { return };
         sleep_until(&*network.0.runtime, due).await;
-        let arrived = lock(&in_flight).batches.pop_front();
+        let arrived = in_flight.lock().batches.pop_front();
         if let Some((_, batch)) = arrived.filter(|(_, batch)| !batch.is_empty()) {
             network.deliver(route, batch);
         }
     }
-}
-
-fn lock(in_flight: &Mutex<InFlight>) -> MutexGuard<'_, InFlight> {
-    in_flight.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -14,13 +14,14 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     pin::pin,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     task::{Context, Poll, Wake, Waker},
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use raft_actor::{
     runtime::{Affinity, BlockingWork, BoxFuture, Runtime, Timer, sleep},
     types::Time,
@@ -208,7 +209,7 @@ impl SimRuntime {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.main_node.shared.executor.lock()
+        self.main_node.shared.executor.0.lock()
     }
 }
 
@@ -264,7 +265,7 @@ impl SimNode {
     pub fn crash(&self) {
         self.shared.crashing.store(true, Ordering::Release);
         let dropped: BTreeMap<_, _> = {
-            let mut state = self.shared.executor.lock();
+            let mut state = self.shared.executor.0.lock();
             let number = self.shared.number;
             state.paused.remove(&number);
             let (dropped, rest) =
@@ -278,29 +279,25 @@ impl SimNode {
 
     /// Stops running the machine's tasks. Time and all other machines continue.
     pub fn pause(&self) {
-        self.shared.executor.lock().paused.insert(self.shared.number);
+        self.shared.executor.0.lock().paused.insert(self.shared.number);
     }
 
     /// Moves the machine's clock forward by `jump`, and changes its speed to `rate_percent` of the true
     /// speed. The initial speed is 100. The clock never goes backwards.
     pub fn set_clock(&self, rate_percent: u64, jump: Duration) {
-        let waiting = self.shared.executor.lock().set_clock(self.shared.number, rate_percent, jump);
+        let waiting = self.shared.executor.0.lock().set_clock(self.shared.number, rate_percent, jump);
         waiting.into_iter().for_each(Waker::wake);
     }
 
     /// Sets how long blocking work takes on this machine, for example the batches of a state machine. The
     /// seed selects a duration from this range for each piece of work. Default: up to 100 µs.
     pub fn set_work_time(&self, range: RangeInclusive<Duration>) {
-        *self.work_time() = range;
-    }
-
-    fn work_time(&self) -> MutexGuard<'_, RangeInclusive<Duration>> {
-        self.shared.work_time.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.shared.work_time.lock() = range;
     }
 
     /// Runs the machine's tasks again after [`SimNode::pause`].
     pub fn resume(&self) {
-        let mut state = self.shared.executor.lock();
+        let mut state = self.shared.executor.0.lock();
         state.paused.remove(&self.shared.number);
         // `held` also contains tasks of machines that are still paused. `pick` puts them back.
         let held = std::mem::take(&mut state.held);
@@ -316,7 +313,7 @@ fn drop_quietly<T>(value: T) {
 impl Runtime for SimNode {
     fn spawn(&self, name: &'static str, _place: Affinity, task: BoxFuture<'static, ()>) {
         let waker = {
-            let mut state = self.shared.executor.lock();
+            let mut state = self.shared.executor.0.lock();
             if state.nodes == u64::MAX || self.shared.crashing.load(Ordering::Acquire) {
                 drop(state);
                 return drop_quietly(task);
@@ -337,9 +334,9 @@ impl Runtime for SimNode {
     /// Does the work at a random moment of its duration. A crash before that moment loses the work, and a
     /// crash after it only the answer.
     fn blocking(&self, name: &'static str, work: BlockingWork) -> BoxFuture<'static, ()> {
-        let (least, most) = self.work_time().clone().into_inner();
+        let (least, most) = self.shared.work_time.lock().clone().into_inner();
         let draw = |most: Duration| {
-            Duration::from_nanos(self.shared.executor.lock().work_times.u64(..=most.as_nanos() as u64))
+            Duration::from_nanos(self.shared.executor.0.lock().work_times.u64(..=most.as_nanos() as u64))
         };
         let whole = least + draw(most.saturating_sub(least));
         let before = draw(whole);
@@ -358,12 +355,17 @@ impl Runtime for SimNode {
     }
 
     fn now(&self) -> Time {
-        self.shared.executor.lock().local_time(self.shared.number).after(EXTRA_WORK.get().unwrap_or_default())
+        self.shared
+            .executor
+            .0
+            .lock()
+            .local_time(self.shared.number)
+            .after(EXTRA_WORK.get().unwrap_or_default())
     }
 
     /// Every simulation begins at the start of 2026.
     fn unix_time(&self) -> Duration {
-        Duration::from_secs(1_767_225_600) + self.shared.executor.lock().now.since(Time(0))
+        Duration::from_secs(1_767_225_600) + self.shared.executor.0.lock().now.since(Time(0))
     }
 
     fn timer(&self) -> Box<dyn Timer> {
@@ -371,7 +373,7 @@ impl Runtime for SimNode {
     }
 
     fn random(&self) -> u64 {
-        self.shared.executor.lock().chance.u64(..)
+        self.shared.executor.0.lock().chance.u64(..)
     }
 }
 
@@ -448,11 +450,6 @@ impl Executor {
             running: false,
         };
         Arc::new(Executor(Mutex::new(state)))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // No foreign code runs while the lock is held, so the state is valid even if the lock is poisoned.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -599,7 +596,7 @@ impl Wake for Alarm {
 
     fn wake_by_ref(self: &Arc<Alarm>) {
         if !self.waiting.swap(true, Ordering::AcqRel) {
-            self.executor.lock().ready.push(self.number);
+            self.executor.0.lock().ready.push(self.number);
         }
     }
 }
@@ -618,7 +615,7 @@ impl SimTimer {
     }
 
     fn unset(&mut self) {
-        let waker = self.set.take().and_then(|set| self.executor.lock().timers.remove(&set));
+        let waker = self.set.take().and_then(|set| self.executor.0.lock().timers.remove(&set));
         // Drop the waker without holding the lock, because this may also drop its task.
         drop(waker);
     }
@@ -634,7 +631,7 @@ impl Timer for SimTimer {
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let Some(at) = self.at else { return Poll::Pending };
-        let mut state = self.executor.lock();
+        let mut state = self.executor.0.lock();
         if state.local_time(self.node) >= at {
             return Poll::Ready(());
         }

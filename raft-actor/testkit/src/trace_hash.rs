@@ -1,11 +1,9 @@
 //! A hash that identifies a whole run. If two runs of the same seed behave differently, their hashes differ.
 
-use std::{
-    hash::Hasher,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{hash::Hasher, sync::Arc};
 
 use fnv::FnvHasher;
+use parking_lot::Mutex;
 use raft_actor::trace::Trace;
 
 /// A hash of the trace lines of any number of nodes, in the order in which the lines arrive. Clones share one
@@ -27,7 +25,7 @@ impl TraceHash {
     }
 
     fn add(&self, line: &str) {
-        let mut hash = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hash = self.0.lock();
         let mut hasher = FnvHasher::with_key(*hash);
         hasher.write(line.as_bytes());
         hasher.write(b"\n");
@@ -36,7 +34,7 @@ impl TraceHash {
 
     /// Returns the hash of all lines so far.
     pub fn value(&self) -> u64 {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 }
 

@@ -1,11 +1,11 @@
 //! Waits until a new member has caught up, and shows its progress.
 
 use std::{
-    sync::{Mutex, PoisonError},
     thread,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use raft_actor::{status::PeerState, types::NodeId};
 use raft_actor_client::{Cluster, Operator, Reason, cluster::Problem, status::Members};
 
@@ -69,7 +69,7 @@ impl Progress {
                     last_busy = Instant::now();
                 }
                 let progress = progress(cluster, node, is_terminal);
-                let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut shown = self.shown.lock();
                 // A long line wraps, so rewriting it would fill the terminal.
                 match is_terminal {
                     _ if progress == *shown => {}

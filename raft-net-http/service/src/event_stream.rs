@@ -4,7 +4,6 @@ use std::{
     convert::Infallible,
     fmt,
     future::{Ready, ready},
-    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
@@ -13,6 +12,7 @@ use futures_util::{
     StreamExt,
     stream::{self, BoxStream},
 };
+use parking_lot::Mutex;
 use raft_actor::{FeedError, FeedEvent, FeedReader, ReadError, internal::FeedHistory};
 use raft_actor_client::error::ErrorKind;
 use serde::{Serialize, de::DeserializeOwned};
@@ -203,7 +203,7 @@ fn failure(error: &Error) -> String {
 
 fn log_mistake(cause: &str) {
     static LOGGED: Mutex<Option<Instant>> = Mutex::new(None);
-    let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut logged = LOGGED.lock();
     if logged.is_none_or(|time| time.elapsed() >= LOG_INTERVAL) {
         *logged = Some(Instant::now());
         // The cause can quote an event.

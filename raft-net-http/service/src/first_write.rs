@@ -1,11 +1,9 @@
 //! A key or a session's sequence number identifies one write. The cluster would take a second command of the
 //! same request for a retry, and return the first output. So the node refuses it.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeMap;
 
+use parking_lot::Mutex;
 use raft_actor::internal::ProblemKind;
 use raft_actor_client::{
     ApiError,
@@ -51,7 +49,7 @@ impl FirstWrites {
         may_vary: bool,
         endpoint: &Endpoint,
     ) -> Result<InFlight<'_>, Error> {
-        let mut writes = self.lock();
+        let mut writes = self.0.lock();
         let is_repeated = |first: &First| first.is_unknown && (may_vary || first.command == command);
         if let Some(first) = writes.get(&scope).filter(|first| !is_repeated(first)) {
             endpoint.warn(ProblemKind::WriteIsRepeated, NOTICE);
@@ -64,16 +62,12 @@ impl FirstWrites {
         writes.insert(scope, First { command, is_unknown: false });
         Ok(InFlight(Some((self, scope))))
     }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, First>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl InFlight<'_> {
     pub(crate) fn end(mut self, done: Done) {
         if let (Some((writes, scope)), Done::No) = (self.0.take_if(|_| done != Done::Maybe), done) {
-            writes.lock().remove(&scope);
+            writes.0.lock().remove(&scope);
         }
     }
 }
@@ -81,7 +75,7 @@ impl InFlight<'_> {
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
         if let Some((writes, scope)) = self.0 {
-            writes.lock().entry(scope).and_modify(|first| first.is_unknown = true);
+            writes.0.lock().entry(scope).and_modify(|first| first.is_unknown = true);
         }
     }
 }

@@ -4,10 +4,11 @@ use std::{
     any::type_name,
     future::{Ready, ready},
     process::ExitCode,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use actix_web::{FromRequest, HttpRequest, dev::Payload, error::ErrorInternalServerError, web};
+use parking_lot::Mutex;
 use raft_actor::{BatchStateMachine, Queries};
 use raft_net_http::internal::Embedded;
 use serde::{Serialize, de::DeserializeOwned};
@@ -210,7 +211,7 @@ fn with_handle(
 ) -> Routes {
     let routes = Mutex::new(routes);
     Arc::new(move |app| {
-        let own = routes.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let own = routes.lock().clone();
         own(app.app_data(handle.clone()));
     })
 }

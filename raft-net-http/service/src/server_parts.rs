@@ -9,12 +9,13 @@ use std::{
     future::ready,
     process::ExitCode,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
 
 use actix_web::{HttpResponse, web};
+use parking_lot::Mutex;
 use raft_actor::{
     Groups, NodeId,
     internal::{FeedHistory, ProblemKind},
@@ -179,7 +180,7 @@ impl ServerParts {
     }
 
     pub(crate) fn note_leader_task(&self, name: &'static str) {
-        if !self.leader_tasks.lock().unwrap_or_else(PoisonError::into_inner).insert(name) {
+        if !self.leader_tasks.lock().insert(name) {
             let message = format!(
                 "The leader runs the task `{name}` several times at once. Call `while_leading` outside the \
                  function for the routes, which runs in each HTTP worker, or give each task its own name."

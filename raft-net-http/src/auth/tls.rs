@@ -7,12 +7,13 @@ mod public;
 use std::{
     fmt, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError, RwLock, Weak, atomic::Ordering},
+    sync::{Arc, Weak, atomic::Ordering},
     thread,
     time::{Duration, Instant, SystemTime},
 };
 
 use actix_web::rt::net::TcpStream;
+use parking_lot::{Mutex, RwLock};
 use raft_actor::{
     status::Alarm,
     transport::TransportError,
@@ -117,12 +118,12 @@ impl Tls {
     /// Also presents the certificate in this directory, to callers that ask for one of its names.
     pub(crate) fn load_public(&self, folder: &Path) -> Result<(), CredentialError> {
         let public = Public::new(folder, Certificates::read_public(folder)?)?;
-        *self.0.public.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(public));
+        *self.0.public.write() = Some(Arc::new(public));
         Ok(())
     }
 
     fn public(&self) -> Option<Arc<Public>> {
-        self.0.public.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.public.read().clone()
     }
 
     pub(crate) fn public_alarm(&self) -> Option<Alarm> {
@@ -142,7 +143,7 @@ impl Tls {
 
     fn reload_own(&self) -> Result<bool, CredentialError> {
         let Some(new) = self.read_changed()? else { return Ok(false) };
-        *self.0.current.write().unwrap_or_else(PoisonError::into_inner) = new;
+        *self.0.current.write() = new;
         Ok(true)
     }
 
@@ -164,7 +165,7 @@ impl Tls {
 
     /// Returns a number that increases when the certificates are replaced.
     pub(crate) fn version(&self) -> u64 {
-        self.0.current.read().unwrap_or_else(PoisonError::into_inner).version
+        self.0.current.read().version
     }
 
     /// Returns a lock for the link that is opened again, or `None` if it is another link's turn.
@@ -177,7 +178,7 @@ impl Tls {
     }
 
     fn current(&self) -> Current {
-        self.0.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.current.read().clone()
     }
 
     /// Encrypts a new connection to another node, and checks that this node is at the other end.
@@ -244,7 +245,7 @@ impl Tls {
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
         );
         let limit = &self.0.log_limit;
-        if !is_normal && limit.lock().unwrap_or_else(PoisonError::into_inner).allows(Instant::now()) {
+        if !is_normal && limit.lock().allows(Instant::now()) {
             let words = match tls_error(&error) {
                 Some(rustls::Error::InvalidMessage(_)) => "the caller does not use TLS".to_owned(),
                 _ => reason(&error),

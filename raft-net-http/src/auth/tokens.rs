@@ -2,14 +2,14 @@
 
 use std::{
     fmt, fs,
-    panic::{RefUnwindSafe, UnwindSafe},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
     thread,
     time::{Duration, Instant},
 };
 
 use actix_web::{dev::RequestHead, http::header::AUTHORIZATION};
+use parking_lot::Mutex;
 use raft_actor_protocol::{
     certificates::{CallerRole, CredentialError},
     internal::at,
@@ -32,10 +32,6 @@ const READ_INTERVAL: Duration = Duration::from_secs(1);
 /// node runs, after about 2 s. If a token is deleted or gets a lower role, its open requests and streams end.
 #[derive(Clone)]
 pub struct Tokens(Arc<Shared>);
-
-// Released programs can rely on these, and the channel lacks them. Its value is only ever replaced whole.
-impl UnwindSafe for Tokens {}
-impl RefUnwindSafe for Tokens {}
 
 struct Shared {
     file: PathBuf,
@@ -106,7 +102,7 @@ impl Tokens {
     /// The same as [`Tokens::load`]. The valid lines take effect nevertheless. If the file can't be read, no
     /// token is valid.
     pub fn reload(&self) -> Result<bool, CredentialError> {
-        let _reloading = self.0.reloading.lock().unwrap_or_else(PoisonError::into_inner);
+        let _reloading = self.0.reloading.lock();
         let old: KnownTokens = self.0.known.borrow().clone();
         let (new, error) = read(&self.0.file, &old);
         let has_changed: bool = new != old;
@@ -119,9 +115,7 @@ impl Tokens {
     /// Returns what the token of a request proves, and the grant of a known token.
     pub(crate) fn check(&self, request: &RequestHead) -> (Token, Option<Grant>) {
         let found = self.find(request);
-        if found.0 == Token::Unknown
-            && self.0.log_limit.lock().unwrap_or_else(PoisonError::into_inner).allows(Instant::now())
-        {
+        if found.0 == Token::Unknown && self.0.log_limit.lock().allows(Instant::now()) {
             let address = request.peer_addr;
             tracing::warn!(?address, "a caller uses an unknown token");
         }

@@ -5,7 +5,7 @@ use std::{
     io::{self, ErrorKind, Write},
     iter,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -16,6 +16,7 @@ use futures_util::{
     future::join,
     stream::{self, BoxStream},
 };
+use parking_lot::Mutex;
 use raft_actor::{
     entry::SnapshotView,
     internal::backups::{ARCHIVE, Backups, Content, Destination, Reading, Schedule, Source},
@@ -72,7 +73,7 @@ impl Place {
     /// Returns the folder of a file, and its name there.
     fn folder<'a>(&self, file: &'a str, room: u64) -> io::Result<(SharedFolder, &'a str)> {
         let Location::Directory(path) = &self.location else {
-            let mut bucket = self.bucket.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut bucket = self.bucket.lock();
             let opened: SharedFolder =
                 bucket.clone().map_or_else(|| self.location.open().map(Arc::from), Ok)?;
             return Ok((bucket.insert(opened).clone(), file));

@@ -4,9 +4,10 @@
 use std::{
     collections::VecDeque,
     mem,
-    sync::{Condvar, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// A file counts as stalled if it has not accepted a line for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
@@ -49,7 +50,7 @@ impl LineQueue {
 
     /// Never waits. Drops the line and returns false if the queue is full or closed.
     pub(crate) fn push(&self, text: Vec<u8>) -> bool {
-        let mut state: MutexGuard<'_, State> = self.lock();
+        let mut state: MutexGuard<'_, State> = self.state.lock();
         if state.is_closed || state.bytes >= self.bytes_max {
             state.dropped += 1;
             return false;
@@ -66,13 +67,12 @@ impl LineQueue {
     /// Marks the previous line as written, and returns the next one. Its text is empty if there is only a gap
     /// to report, or after [`IDLE_TIMEOUT`]. Returns `None` once the queue is closed and empty.
     pub(crate) fn next(&self) -> Option<Line> {
-        let mut state: MutexGuard<'_, State> = self.lock();
+        let mut state: MutexGuard<'_, State> = self.state.lock();
         state.writing_since = None;
         if state.lines.is_empty() && state.dropped == 0 {
             self.drained.notify_all();
             let is_idle = |state: &mut State| state.lines.is_empty() && !state.is_closed;
-            let waited = self.filled.wait_timeout_while(state, IDLE_TIMEOUT, is_idle);
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+            self.filled.wait_while_for(&mut state, is_idle, IDLE_TIMEOUT);
         }
         let line: Line = match state.lines.pop_front() {
             Some(line) => {
@@ -90,31 +90,25 @@ impl LineQueue {
     /// [`FLUSH_TIMEOUT`].
     pub(crate) fn flush(&self) {
         let started: Instant = Instant::now();
-        let mut state: MutexGuard<'_, State> = self.lock();
+        let mut state: MutexGuard<'_, State> = self.state.lock();
         while !state.is_closed
             && started.elapsed() < FLUSH_TIMEOUT
             && state.writing_since.map_or(!state.lines.is_empty(), |since| since.elapsed() < STALLED_AFTER)
         {
-            let waited = self.drained.wait_timeout(state, STALLED_AFTER / 10);
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+            self.drained.wait_for(&mut state, STALLED_AFTER / 10);
         }
     }
 
     #[cfg(feature = "settings")]
     pub(crate) fn is_empty(&self) -> bool {
-        self.lock().lines.is_empty()
+        self.state.lock().lines.is_empty()
     }
 
     /// Rejects further lines. Returns whether the queue was open.
     #[cfg(feature = "settings")]
     pub(crate) fn close(&self) -> bool {
-        let was_closed: bool = mem::replace(&mut self.lock().is_closed, true);
+        let was_closed: bool = mem::replace(&mut self.state.lock().is_closed, true);
         self.filled.notify_one();
         !was_closed
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // Nothing panics while it holds this lock.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,9 +1,6 @@
 //! What a node reads only when it starts. A mistake there stays hidden while the node runs.
 
-use std::{
-    fmt::Debug,
-    panic::{RefUnwindSafe, UnwindSafe},
-};
+use std::fmt::Debug;
 
 use raft_actor::internal::ProblemKind;
 
@@ -14,7 +11,7 @@ pub(crate) struct Outlook {
     pub(crate) notices: Vec<(ProblemKind, String)>,
 }
 
-pub(crate) trait NextStart: Debug + Send + Sync + UnwindSafe + RefUnwindSafe {
+pub(crate) trait NextStart: Debug + Send + Sync {
     /// Blocks while the file system does not respond.
     fn outlook(&self) -> Outlook;
 }

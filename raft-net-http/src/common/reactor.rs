@@ -4,10 +4,10 @@ use std::{
     future::{pending, poll_fn},
     io,
     pin::pin,
-    sync::{Mutex, PoisonError},
     thread,
 };
 
+use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle};
 
 /// Drives the sockets and timers of other runtimes, until the process ends.
@@ -27,7 +27,7 @@ pub(crate) async fn with_reactor<F: Future>(work: F) -> io::Result<F::Output> {
 }
 
 fn fallback() -> io::Result<Handle> {
-    let mut fallback = FALLBACK.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut fallback = FALLBACK.lock();
     if let Some(handle) = &*fallback {
         return Ok(handle.clone());
     }

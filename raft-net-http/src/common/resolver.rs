@@ -7,11 +7,11 @@ use std::{
     collections::BTreeMap,
     io,
     net::{IpAddr, SocketAddr, ToSocketAddrs},
-    sync::{Mutex, MutexGuard, PoisonError},
     thread,
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::watch,
     time::{Instant, timeout},
@@ -53,7 +53,7 @@ pub(crate) async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     })?;
     let (at_most, mut ended): (Duration, watch::Receiver<()>) = start_lookup(name)?;
     let has_ended: bool = timeout(at_most, ended.changed()).await.is_ok();
-    let mut hosts: MutexGuard<'_, _> = hosts();
+    let mut hosts: MutexGuard<'_, _> = HOSTS.lock();
     let host: &Host = hosts.entry(name.to_owned()).or_default();
     if host.addresses.is_empty() {
         return Err(io::Error::other(match &host.error {
@@ -70,7 +70,7 @@ pub(crate) async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
 /// Makes [`resolve`] return `working` first, as long as the name has this address.
 pub(crate) fn prefer(address: &str, working: SocketAddr) {
     if let Some((name, _)) = split(address)
-        && let Some(host) = hosts().get_mut(name)
+        && let Some(host) = HOSTS.lock().get_mut(name)
     {
         host.preferred = Some(working.ip());
     }
@@ -86,7 +86,7 @@ fn split(address: &str) -> Option<(&str, u16)> {
 
 /// Starts a lookup unless one is running. Returns how long to wait for it, and its channel.
 fn start_lookup(name: &str) -> io::Result<(Duration, watch::Receiver<()>)> {
-    let mut hosts: MutexGuard<'_, BTreeMap<String, Host>> = hosts();
+    let mut hosts: MutexGuard<'_, BTreeMap<String, Host>> = HOSTS.lock();
     if hosts.len() > HOSTS_MAX {
         hosts.retain(|_, host| host.lookup.is_some());
     }
@@ -110,7 +110,7 @@ fn start_lookup(name: &str) -> io::Result<(Duration, watch::Receiver<()>)> {
 
 fn look_up(name: String) {
     let found: io::Result<Vec<SocketAddr>> = (name.as_str(), 0).to_socket_addrs().map(Iterator::collect);
-    let mut hosts: MutexGuard<'_, BTreeMap<String, Host>> = hosts();
+    let mut hosts: MutexGuard<'_, BTreeMap<String, Host>> = HOSTS.lock();
     let host: &mut Host = hosts.entry(name).or_default();
     host.lookup = None;
     match found {
@@ -118,11 +118,6 @@ fn look_up(name: String) {
         Ok(addresses) => (host.addresses, host.error) = (addresses, None),
         Err(error) => host.error = Some(error.to_string()),
     }
-}
-
-fn hosts() -> MutexGuard<'static, BTreeMap<String, Host>> {
-    // Nothing panics while it holds this lock.
-    HOSTS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(all(test, target_os = "linux"))]

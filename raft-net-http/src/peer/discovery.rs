@@ -7,11 +7,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use futures_util::{StreamExt, future::join_all};
+use parking_lot::Mutex;
 use raft_actor::{internal::says_not_a_member, node::AnyNode, transport::TransportError, types::NodeId};
 use raft_actor_protocol::Address;
 use tokio::{
@@ -42,7 +43,7 @@ impl Discovery {
         let (sender, response) = mpsc::channel(1);
         self.hear(from, address);
         // The channel has room.
-        let _ = sender.try_send(serde_json::json!(*self.heard()).to_string());
+        let _ = sender.try_send(serde_json::json!(*self.heard.lock()).to_string());
         response
     }
 
@@ -86,7 +87,7 @@ impl Discovery {
         // Another transport may never respond to HTTP, so the likeliest address goes first.
         let mut candidates =
             Vec::from_iter(http.http_addresses.lock().entry(member.clone()).or_default().clone());
-        candidates.extend(self.heard().get(&member.0).cloned());
+        candidates.extend(self.heard.lock().get(&member.0).cloned());
         candidates.extend(settings.candidates(member));
         candidates.push(member.1.clone());
         let mut tried = BTreeSet::new();
@@ -110,7 +111,7 @@ impl Discovery {
                 serde_json::from_slice(&response.into_data()).unwrap_or_default();
             for (node, address) in passed_on {
                 // A node that has moved announces that itself, once it can reach this one.
-                if !self.heard().contains_key(&node) {
+                if !self.heard.lock().contains_key(&node) {
                     self.hear(node, address);
                 }
             }
@@ -119,12 +120,10 @@ impl Discovery {
     }
 
     fn hear(&self, node: NodeId, address: String) {
-        if Address::parse(&address).is_ok() && self.heard().insert(node, address.clone()) != Some(address) {
+        if Address::parse(&address).is_ok()
+            && self.heard.lock().insert(node, address.clone()) != Some(address)
+        {
             self.has_news.notify_one();
         }
-    }
-
-    fn heard(&self) -> MutexGuard<'_, BTreeMap<NodeId, String>> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

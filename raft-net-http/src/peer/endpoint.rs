@@ -10,7 +10,7 @@ mod progress;
 mod respond;
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::Instant,
 };
 
@@ -26,6 +26,7 @@ use futures_util::{
     FutureExt,
     future::{AbortHandle, Abortable},
 };
+use parking_lot::Mutex;
 use raft_actor::{
     FRAMEWORK_VERSION,
     message::Envelope,
@@ -226,17 +227,12 @@ impl Endpoint {
     /// Closes all links, and rejects new ones. This happens automatically when the node stops, so that the
     /// server can stop too.
     pub fn close(&self) {
-        self.links().close();
+        self.links.lock().close();
     }
 
     /// Returns whether a peer has ever sent Raft's messages over HTTP.
     pub(crate) fn has_had_link(&self) -> bool {
-        self.links().opened > 0
-    }
-
-    fn links(&self) -> MutexGuard<'_, Links> {
-        // Nothing panics while it holds this lock, so the content is always valid.
-        self.links.lock().unwrap_or_else(PoisonError::into_inner)
+        self.links.lock().opened > 0
     }
 
     fn accepts_peer(&self, from: NodeId) -> Result<(), HandshakeError> {
@@ -287,7 +283,8 @@ impl Endpoint {
         request: &HttpRequest,
     ) -> Result<u64, HandshakeError> {
         let process = Process::read(request.headers());
-        let opened = self.links().open(key, process, request.peer_addr().map(|address| address.ip()), task);
+        let opened =
+            self.links.lock().open(key, process, request.peer_addr().map(|address| address.ip()), task);
         if let Ok(1) = opened {
             let endpoint = self.clone();
             rt::spawn(async move {
@@ -300,7 +297,7 @@ impl Endpoint {
 
     fn log_rejection(&self, from: Option<NodeId>, error: &HandshakeError, request: &HttpRequest) {
         let (node, address) = (self.node, request.peer_addr());
-        if !self.links().is_new_rejection(from, error) {
+        if !self.links.lock().is_new_rejection(from, error) {
             debug!(%node, ?from, ?address, "rejected a link again: {error}");
         } else if matches!(error, HandshakeError::IdInUse { .. }) {
             let process = Process::read(request.headers()).map(|process| process.id);
@@ -324,7 +321,7 @@ impl Endpoint {
                 return LinkEnd::Rejected(error);
             }
             if !batch.is_empty() {
-                if let Err(error) = self.links().note_messages(from, number, &batch) {
+                if let Err(error) = self.links.lock().note_messages(from, number, &batch) {
                     return LinkEnd::Rejected(error);
                 }
                 self.inbox.deliver(batch);
@@ -417,7 +414,7 @@ async fn accept(request: HttpRequest, body: web::Payload, endpoint: web::Data<En
         Ok(number) => number,
         Err(error) => return rejection(&error),
     };
-    if endpoint.links().log_limit.allows(Instant::now()) {
+    if endpoint.links.lock().log_limit.allows(Instant::now()) {
         info!(node = %endpoint.node, peer = %from, ?channel, "accepted a link");
     }
     rt::spawn(async move {
@@ -425,7 +422,7 @@ async fn accept(request: HttpRequest, body: web::Payload, endpoint: web::Data<En
         let receive = endpoint.receive((from, number), &mut session, stream);
         let end = Abortable::new(receive, registration).await;
         reports.abort();
-        endpoint.links().remove(from, number);
+        endpoint.links.lock().remove(from, number);
         close(&endpoint, from, session, end.ok()).await;
     });
     response
@@ -439,7 +436,7 @@ fn rejection(error: &HandshakeError) -> HttpResponse {
 /// node has closed the link.
 async fn close(endpoint: &Endpoint, from: NodeId, session: Session, end: Option<LinkEnd>) {
     let (end, may_log) = {
-        let mut links = endpoint.links();
+        let mut links = endpoint.links.lock();
         let own = if links.is_closed { LinkEnd::ShuttingDown } else { LinkEnd::Replaced(from) };
         (end.unwrap_or(own), links.log_limit.allows(Instant::now()))
     };

@@ -2,12 +2,9 @@
 //!
 //! All requests between nodes look here. [`discovery`](super::discovery) fills the table.
 
-use std::{
-    collections::BTreeMap,
-    net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
+use parking_lot::{Mutex, MutexGuard};
 use raft_actor::types::NodeId;
 use raft_actor_protocol::Address;
 
@@ -21,7 +18,7 @@ pub struct HttpAddresses(Arc<Mutex<BTreeMap<Member, Option<String>>>>);
 
 impl HttpAddresses {
     pub(super) fn lock(&self) -> MutexGuard<'_, BTreeMap<Member, Option<String>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn get(&self, peer: NodeId, address: &str) -> Option<String> {

@@ -14,7 +14,7 @@ use std::{
     cell::Cell,
     collections::BTreeMap,
     os::fd::{AsFd, OwnedFd},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -29,6 +29,7 @@ use actix_web::{
     rt::net::TcpStream,
 };
 use futures_util::future::{Either, LocalBoxFuture, ready};
+use parking_lot::{Mutex, MutexGuard};
 use raft_actor_protocol::{ApiError, error::ErrorKind};
 use rustix::net::{Shutdown, shutdown};
 use tokio::time::{Instant, sleep};
@@ -110,7 +111,7 @@ impl Admission {
     /// Registers a new connection. Call this on its worker.
     pub(super) fn enter(self: &Arc<Admission>, stream: &TcpStream) -> Ticket {
         let ticket = |place: Place| Ticket { admission: self.clone(), place: Cell::new(place) };
-        let mut state: MutexGuard<'_, State> = self.lock();
+        let mut state: MutexGuard<'_, State> = self.state.lock();
         if state.clients < self.clients_max {
             state.clients += 1;
             return ticket(Place::Client);
@@ -147,7 +148,7 @@ impl Admission {
         let admission: Arc<Admission> = self.clone();
         tokio::spawn(async move {
             sleep(delay).await;
-            let (mut state, now): (MutexGuard<'_, State>, Instant) = (admission.lock(), Instant::now());
+            let (mut state, now): (MutexGuard<'_, State>, Instant) = (admission.state.lock(), Instant::now());
             let surplus: usize = state.waiting.len().saturating_sub(admission.waiting_max());
             for (_, (_, socket)) in state.waiting.extract_if(.., |_, (end, _)| *end <= now).take(surplus) {
                 // An error means that the client has already closed the connection.
@@ -165,7 +166,7 @@ impl Admission {
             }
             clients => format!("this node has reached its limit of {clients} client connections"),
         };
-        let mut state: MutexGuard<'_, State> = self.lock();
+        let mut state: MutexGuard<'_, State> = self.state.lock();
         state.refused = Some(Instant::now());
         if state.warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
             state.warned = Some(Instant::now());
@@ -174,16 +175,11 @@ impl Admission {
         }
         Failure(ApiError::new(ErrorKind::Unavailable, format!("{message}; retry later, or use another node")))
     }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // Nothing panics while it holds this lock.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl ClientCount for Admission {
     fn count(&self) -> (u64, u64) {
-        let state: MutexGuard<'_, State> = self.lock();
+        let state: MutexGuard<'_, State> = self.state.lock();
         let limit: usize = if state.has_public_routes { self.public_max() } else { self.clients_max };
         (state.clients as u64, limit as u64)
     }
@@ -192,7 +188,7 @@ impl ClientCount for Admission {
         let (clients, limit): (u64, u64) = self.count();
         // The request for this notice has a connection, too.
         let is_full: bool =
-            clients > limit || self.lock().refused.is_some_and(|at| at.elapsed() < WARN_EVERY);
+            clients > limit || self.state.lock().refused.is_some_and(|at| at.elapsed() < WARN_EVERY);
         is_full.then(|| {
             format!(
                 "The node has reached its limit of {limit} client connections in the last minute. Further \
@@ -219,7 +215,7 @@ impl Ticket {
     pub(super) async fn await_handshake(&self, stream: &TcpStream) {
         let Place::Waiting(number) = self.place.get() else { return };
         if let Ok(Ok(1..)) = tokio::time::timeout(HANDSHAKE_GRACE_PERIOD, stream.peek(&mut [0])).await {
-            let mut state: MutexGuard<'_, State> = self.admission.lock();
+            let mut state: MutexGuard<'_, State> = self.admission.state.lock();
             state.waiting.entry(number).and_modify(|(end, _)| *end = Instant::now() + HANDSHAKE_GRACE_PERIOD);
             self.admission.close_surplus_after(HANDSHAKE_GRACE_PERIOD, &state);
         }
@@ -230,7 +226,7 @@ impl Ticket {
         if request.app_data::<PublicPaths>().is_none() {
             return true;
         }
-        let mut state: MutexGuard<'_, State> = self.admission.lock();
+        let mut state: MutexGuard<'_, State> = self.admission.state.lock();
         state.has_public_routes = true;
         state.clients <= self.admission.public_max()
     }
@@ -239,7 +235,9 @@ impl Ticket {
     fn place_for(&self, request: &ServiceRequest) -> Option<Place> {
         let is_public: bool = PublicPaths::of(request.request()).is_some();
         let has_slot: bool = self.place.get() == Place::Client;
-        if is_public && self.admission.lock().clients - usize::from(has_slot) >= self.admission.public_max() {
+        if is_public
+            && self.admission.state.lock().clients - usize::from(has_slot) >= self.admission.public_max()
+        {
             return None;
         }
         if has_slot {
@@ -255,7 +253,7 @@ impl Ticket {
             _ => (path == REQUEST_PATH || REPORTS.contains(&path) || clients_max == 0)
                 .then_some(Purpose::Short),
         };
-        let mut state: MutexGuard<'_, State> = self.admission.lock();
+        let mut state: MutexGuard<'_, State> = self.admission.state.lock();
         let place: Place = if state.clients < clients_max {
             state.clients += 1;
             Place::Client
@@ -276,7 +274,7 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.admission.lock().release(self.place.get());
+        self.admission.state.lock().release(self.place.get());
     }
 }
 
@@ -327,7 +325,7 @@ mod tests {
         paths.add("/api");
         let is_admitted = |others: usize, place: Place, path: &str| {
             let ticket = Ticket { admission: Admission::new(8, 8), place: Cell::new(place) };
-            ticket.admission.lock().clients = others + usize::from(place == Place::Client);
+            ticket.admission.state.lock().clients = others + usize::from(place == Place::Client);
             let request = TestRequest::with_uri(path).app_data(paths.clone()).to_srv_request();
             ticket.place_for(&request).is_some()
         };

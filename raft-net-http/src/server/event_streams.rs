@@ -1,6 +1,6 @@
 //! Ends server-sent events at a shutdown. Most have no end of their own, and their clients reconnect.
 
-use std::{panic::RefUnwindSafe, pin::Pin, task::Poll, time::Duration};
+use std::{pin::Pin, task::Poll, time::Duration};
 
 use actix_web::{
     body::{BodySize, BodyStream, BoxBody, EitherBody, MessageBody},
@@ -21,9 +21,6 @@ const INTERRUPTED: &str = "the node has stopped, so the server interrupts this e
 pub(super) struct EventStreams {
     has_stopped: Sender<bool>,
 }
-
-// The released `Listen` has this trait, and the channel lacks it. Its value is a single flag.
-impl RefUnwindSafe for EventStreams {}
 
 impl EventStreams {
     /// Ends the current streams and all later ones, after the grace period.

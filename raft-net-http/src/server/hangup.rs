@@ -2,10 +2,11 @@
 
 use std::{
     io,
-    sync::{Arc, Mutex, MutexGuard, Once, PoisonError, Weak, mpsc},
+    sync::{Arc, Once, Weak, mpsc},
     thread,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     runtime::{Builder, Runtime},
     signal::unix::{Signal, SignalKind, signal},
@@ -27,7 +28,7 @@ impl Credentials {
     pub(super) fn reload_on_sighup(tls: Option<Tls>, tokens: Option<Tokens>) -> Arc<Credentials> {
         catch_sighup();
         let credentials: Arc<Credentials> = Arc::new(Credentials { tls, tokens });
-        let mut served: MutexGuard<'_, Vec<Weak<Credentials>>> = served();
+        let mut served: MutexGuard<'_, Vec<Weak<Credentials>>> = SERVED.lock();
         served.retain(|other| other.strong_count() > 0);
         served.push(Arc::downgrade(&credentials));
         credentials
@@ -102,13 +103,8 @@ fn install() -> io::Result<(Runtime, Signal)> {
 }
 
 fn reload_all() {
-    let all: Vec<Arc<Credentials>> = served().iter().filter_map(Weak::upgrade).collect();
+    let all: Vec<Arc<Credentials>> = SERVED.lock().iter().filter_map(Weak::upgrade).collect();
     if all.iter().filter(|credentials| credentials.reload()).count() == 0 {
         tracing::info!("SIGHUP: no certificates or tokens are in use");
     }
-}
-
-fn served() -> MutexGuard<'static, Vec<Weak<Credentials>>> {
-    // Nothing panics while it holds this lock.
-    SERVED.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,12 +1,6 @@
 //! Binds the addresses of a node, and starts its HTTP servers.
 
-use std::{
-    io,
-    net::TcpListener,
-    path::PathBuf,
-    rc::Rc,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{io, net::TcpListener, path::PathBuf, rc::Rc, sync::Arc};
 
 use actix_web::{
     App, HttpServer,
@@ -17,6 +11,7 @@ use actix_web::{
     web,
 };
 use futures_util::future::poll_immediate;
+use parking_lot::Mutex;
 use raft_actor::{
     config::Config,
     internal::ProblemKind,
@@ -285,7 +280,7 @@ pub(super) fn start_servers(
     }
     let routes = Mutex::new(routes);
     let routes = move |config: &mut web::ServiceConfig| {
-        let own = routes.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let own = routes.lock().clone();
         own(config);
     };
     start_boxed((node.id(), node.served_nodes()), endpoint, listen, Arc::new(routes))

@@ -5,10 +5,11 @@ use std::{
     fs,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::SystemTime,
 };
 
+use parking_lot::Mutex;
 use raft_actor::{
     internal::ProblemKind,
     internal::backups::Backups,
@@ -70,7 +71,7 @@ impl Endpoint {
     /// status. This is public only for `raft-service`.
     #[doc(hidden)]
     pub fn warn(&self, kind: ProblemKind, message: &str) {
-        let mut notices = self.notices.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut notices = self.notices.lock();
         if !notices.contains_key(kind.name()) {
             notices.insert(kind.name().to_owned(), message.to_owned());
             tracing::warn!(notice = kind.name(), "{message}");
@@ -80,7 +81,7 @@ impl Endpoint {
     /// Shows a notice only in the status, or removes it. This is public only for our other crates.
     #[doc(hidden)]
     pub fn set_notice(&self, kind: ProblemKind, message: Option<&str>) {
-        let mut notices = self.notices.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut notices = self.notices.lock();
         notices.remove(kind.name());
         notices.extend(message.map(|message| (kind.name().to_owned(), message.to_owned())));
     }
@@ -115,7 +116,7 @@ impl Resources {
         let disk = self.data.get().and_then(|data| fullest_disk(data));
         let disk_bytes = disk.as_ref().map(|(_, bytes)| *bytes);
         let expiring = expiry.and_then(|expiry| expiry.alarm(SystemTime::now()));
-        let mut notices = self.notices.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut notices = self.notices.lock().clone();
         let of_backups = self.backups().into_iter().flat_map(Backups::notices);
         notices.extend(of_backups.map(|(kind, text)| (kind.name().to_owned(), text)));
         let full = self.clients.get().and_then(|clients| clients.notice());

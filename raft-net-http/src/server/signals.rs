@@ -6,12 +6,10 @@
 use std::{
     future::pending,
     io, process,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::atomic::{AtomicUsize, Ordering},
 };
 
+use parking_lot::Mutex;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     sync::oneshot,
@@ -59,10 +57,10 @@ pub(super) fn catch_early_signals() -> io::Result<()> {
         return Ok(());
     }
     let mut signals: StopSignals = StopSignals::without_parent()?;
-    *early() = Some(StopSignals::without_parent()?);
+    *EARLY.lock() = Some(StopSignals::without_parent()?);
     tokio::spawn(async move {
         let signal: &str = signals.next().await;
-        if EarlyExit::is_active() && early().is_some() {
+        if EarlyExit::is_active() && EARLY.lock().is_some() {
             report(&format!("{signal}: stopped during the start"));
             LogWriter::drain();
             // The node has served nothing yet, and its storage tolerates a crash at any point.
@@ -70,11 +68,6 @@ pub(super) fn catch_early_signals() -> io::Result<()> {
         }
     });
     Ok(())
-}
-
-fn early() -> MutexGuard<'static, Option<StopSignals>> {
-    // Nothing panics while it holds this lock.
-    EARLY.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The events that ask the process to stop.
@@ -87,7 +80,7 @@ pub(super) struct StopSignals {
 
 impl StopSignals {
     pub(super) fn new() -> io::Result<StopSignals> {
-        let signals: StopSignals = early().take().map_or_else(StopSignals::without_parent, Ok)?;
+        let signals: StopSignals = EARLY.lock().take().map_or_else(StopSignals::without_parent, Ok)?;
         let parent = raft_actor_protocol::is_variable_on(EXIT_WITH_PARENT).then(parent_ended);
         Ok(StopSignals { parent, ..signals })
     }

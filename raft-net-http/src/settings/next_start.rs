@@ -4,11 +4,12 @@ use std::{
     collections::{BTreeMap, HashMap},
     net::SocketAddr,
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use config::Value;
+use parking_lot::Mutex;
 use raft_actor::{
     internal::ProblemKind,
     types::{ClusterId, NodeId},
@@ -33,7 +34,7 @@ static ORIGINS: Mutex<BTreeMap<PathBuf, Arc<Origin>>> = Mutex::new(BTreeMap::new
 type Content = Option<HashMap<String, Value>>;
 
 pub(super) fn remember(settings: &Settings, origin: Origin) {
-    ORIGINS.lock().unwrap_or_else(PoisonError::into_inner).insert(settings.data.clone(), origin.into());
+    ORIGINS.lock().insert(settings.data.clone(), origin.into());
 }
 
 pub(super) struct Started {
@@ -50,7 +51,7 @@ pub(super) struct Started {
 
 impl Started {
     pub(super) fn with(settings: &Settings) -> Started {
-        let origin = ORIGINS.lock().unwrap_or_else(PoisonError::into_inner).get(&settings.data).cloned();
+        let origin = ORIGINS.lock().get(&settings.data).cloned();
         Started {
             ids: (settings.cluster_id, settings.node_id),
             data: settings.data.clone(),
@@ -117,7 +118,7 @@ impl Started {
 impl NextStart for Started {
     fn outlook(&self) -> Outlook {
         let content = self.origin.as_ref().and_then(|origin| sources(origin).read_file().ok());
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         last.take_if(|(at, checked, _)| at.elapsed() >= VALID_FOR || *checked != content);
         last.get_or_insert_with(|| (Instant::now(), content.clone(), self.check(&content))).2.clone()
     }

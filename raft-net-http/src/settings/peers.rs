@@ -1,14 +1,9 @@
 //! Refuses a start among older members, while the previous program can still open the data.
 
-use std::{
-    collections::BTreeSet,
-    path::PathBuf,
-    sync::{Mutex, PoisonError},
-    thread,
-    time::Duration,
-};
+use std::{collections::BTreeSet, path::PathBuf, thread, time::Duration};
 
 use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use parking_lot::Mutex;
 use raft_actor::{internal::older_release, types::NodeId};
 use tokio::{runtime::Builder, time::timeout};
 
@@ -29,7 +24,7 @@ impl Settings {
     ///
     /// At least half of `members` respond as a release before 0.2.0, so this node would find no quorum.
     pub fn check_peers(&self) -> BoxFuture<'_, Result<(), String>> {
-        let passed = || PASSED.lock().unwrap_or_else(PoisonError::into_inner);
+        let passed = || PASSED.lock();
         Box::pin(async move {
             if passed().contains(&self.data) {
                 return Ok(());

@@ -12,13 +12,14 @@ use std::{
     fmt,
     path::Path,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        Arc, Weak,
         mpsc::{Receiver, RecvTimeoutError, Sender, channel},
     },
     time::Duration,
 };
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use raft_actor::{
     entry::{Entries, LogState, LogWrite},
     runtime::{Affinity, SharedRuntime, sleep_until},
@@ -280,7 +281,7 @@ impl StoreAccess for WeakLog {
         work: impl FnOnce(&mut Store) -> Result<T, StorageError> + Send + 'static,
     ) -> Result<Option<T>, StorageError> {
         let result = match self {
-            WeakLog::Simulated(timed) => timed.upgrade().map(|timed| lock(&timed).log.with_store(work)),
+            WeakLog::Simulated(timed) => timed.upgrade().map(|timed| timed.lock().log.with_store(work)),
             WeakLog::Thread(sender) => {
                 let (reply, result) = channel();
                 let work: Work = Box::new(move |log| drop(reply.send(log.with_store(work))));
@@ -473,7 +474,7 @@ impl SimulatedLog {
 
     /// Runs `work`. If the log needs a mark afterwards, schedules a task that writes it.
     fn run_now<T>(&self, work: impl FnOnce(&mut OpenLog) -> T) -> T {
-        let mut timed = lock(&self.timed);
+        let mut timed = self.timed.lock();
         let result = work(&mut timed.log);
         if timed.log.needs_mark() {
             timed.mark_at = self.runtime.now().after(timed.log.idle_mark_after);
@@ -494,10 +495,6 @@ impl fmt::Debug for SimulatedLog {
 }
 
 // If a panic interrupts the work, the log keeps the error, and the node stops.
-fn lock(timed: &Mutex<TimedLog>) -> MutexGuard<'_, TimedLog> {
-    timed.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 async fn mark_when_idle(timed: Weak<Mutex<TimedLog>>, runtime: SharedRuntime) {
     while let Some(at) = timed.upgrade().and_then(|timed| mark_if_due(&timed, runtime.now())) {
         sleep_until(&*runtime, at).await;
@@ -506,7 +503,7 @@ async fn mark_when_idle(timed: Weak<Mutex<TimedLog>>, runtime: SharedRuntime) {
 
 /// Writes the mark if it is due. If it will be due later, returns that time.
 fn mark_if_due(timed: &Mutex<TimedLog>, now: Time) -> Option<Time> {
-    let mut timed = lock(timed);
+    let mut timed = timed.lock();
     if timed.log.needs_mark() && now < timed.mark_at {
         return Some(timed.mark_at);
     }

@@ -3,12 +3,9 @@
 //! The intact records of a damaged segment are copied. So only a group that needs a damaged record has to
 //! take a snapshot.
 
-use std::{
-    collections::BTreeMap,
-    path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError},
-};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
+use parking_lot::{Mutex, MutexGuard};
 use raft_actor::{
     storage::{Findings, Scrubber, StorageError},
     types::LogIndex,
@@ -52,20 +49,12 @@ impl Scrub {
         Scrub { checker: Mutex::new(checker), board: Mutex::default() }
     }
 
-    fn board(&self) -> MutexGuard<'_, Board> {
-        self.board.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Checks the log, unless another group is doing so.
     fn check(&self) -> Result<(), StorageError> {
-        let mut checker: MutexGuard<'_, Checker> = match self.checker.try_lock() {
-            Ok(checker) => checker,
-            Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
-            Err(TryLockError::WouldBlock) => return Ok(()),
-        };
-        let allowed: i128 = std::mem::take(&mut self.board().allowed_bytes);
+        let Some(mut checker) = self.checker.try_lock() else { return Ok(()) };
+        let allowed: i128 = std::mem::take(&mut self.board.lock().allowed_bytes);
         let (findings, lost) = checker.check(allowed.clamp(0, u64::MAX.into()) as u64)?;
-        let mut board: MutexGuard<'_, Board> = self.board();
+        let mut board: MutexGuard<'_, Board> = self.board.lock();
         board.allowed_bytes += (allowed - i128::from(findings.bytes_read)).min(0);
         (board.checks, board.findings, board.lost) = (board.checks + 1, findings, lost);
         Ok(())
@@ -130,13 +119,13 @@ pub(super) struct GroupScrubber {
 impl Scrubber for GroupScrubber {
     fn check(&mut self, bytes_max: u64) -> Result<Findings, StorageError> {
         check_in_place(&*self.disk, &self.meta, None)?;
-        let mut board: MutexGuard<'_, Board> = self.shared.board();
+        let mut board: MutexGuard<'_, Board> = self.shared.board.lock();
         board.allowed_bytes += i128::from(bytes_max);
         // Only the first group of each round checks the log.
         if self.reported.is_none_or(|reported| reported == board.checks) {
             drop(board);
             self.shared.check()?;
-            board = self.shared.board();
+            board = self.shared.board.lock();
         }
         self.reported = Some(board.checks);
         let mut findings: Findings = board.findings.clone();

@@ -4,12 +4,13 @@ use std::{
     fmt, io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        Arc, Weak,
         mpsc::{Receiver, channel},
     },
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use raft_actor::{
     entry::LogState,
     runtime::SharedRuntime,
@@ -108,13 +109,9 @@ impl SharedGroupStorage {
         self.disk.clone().unwrap_or_else(|| Arc::new(RealDisk))
     }
 
-    fn opened(&self) -> MutexGuard<'_, Option<Opened>> {
-        self.opened.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the shared log, and opens it if no group is using it.
     fn shared_log(&self) -> Result<(Arc<SharedLog>, Arc<Scrub>), StorageError> {
-        let mut opened = self.opened();
+        let mut opened = self.opened.lock();
         if let Some(Opened { log, scrub, closed }) = &*opened {
             if let Some(log) = log.upgrade() {
                 return Ok((log, scrub.clone()));
@@ -373,7 +370,7 @@ impl GroupStorage for SharedGroupStorage {
         }
         {
             // Several groups start at once.
-            let _one_at_a_time = self.opened();
+            let _one_at_a_time = self.opened.lock();
             repair_limit::record(&*self.disk(), self.layout.folder(), Some(group), unix_time)?;
         }
         if gap.is_some() {

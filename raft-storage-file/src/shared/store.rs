@@ -5,9 +5,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
+use parking_lot::Mutex;
 use raft_actor::{
     entry::{Entry, LogState, LogWrite, Payload},
     storage::StorageError,
@@ -68,11 +69,11 @@ pub(super) struct Protected(Arc<Mutex<Option<Vec<GroupId>>>>);
 
 impl Protected {
     pub(super) fn set_all_but(&self, unused: &[GroupId]) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(unused.to_vec());
+        *self.0.lock() = Some(unused.to_vec());
     }
 
     pub(super) fn contains(&self, group: GroupId) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).as_ref().is_some_and(|it| !it.contains(&group))
+        self.0.lock().as_ref().is_some_and(|it| !it.contains(&group))
     }
 }
 

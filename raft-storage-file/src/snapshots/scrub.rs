@@ -4,10 +4,11 @@ use std::{
     collections::BTreeMap,
     io::ErrorKind,
     path::{Path, PathBuf},
-    sync::{Arc, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use bytes::Bytes;
+use parking_lot::MutexGuard;
 use raft_actor::{
     backup::CHUNK_BYTES,
     entry::SnapshotMeta,
@@ -33,7 +34,7 @@ pub(super) struct Condition {
 
 impl Folder {
     pub(super) fn condition(&self) -> MutexGuard<'_, Condition> {
-        self.condition.lock().unwrap_or_else(PoisonError::into_inner)
+        self.condition.lock()
     }
 
     /// Records a durable snapshot, and deletes the damaged ones that it replaces. `retain` can keep a damaged

@@ -8,11 +8,12 @@ use std::{
     collections::VecDeque,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU32, AtomicU64, Ordering},
     },
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use raft_actor::{
     ReadError,
     state_machine::{RecordChange, Records, StateMachineError},
@@ -184,7 +185,7 @@ impl Database {
     }
 
     pub(super) fn capacities(&self) -> Arc<Capacities> {
-        self.capacities.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.capacities.lock().clone()
     }
 
     pub(super) fn members_version(&self) -> u32 {
@@ -209,7 +210,7 @@ impl Database {
             None if has_entries => Capacities::default().inherited(),
             None => Capacities::default(),
         };
-        *self.capacities.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(capacities);
+        *self.capacities.lock() = Arc::new(capacities);
         Ok(())
     }
 
@@ -226,7 +227,7 @@ impl Database {
         if !Arc::ptr_eq(capacities, &self.capacities()) {
             let encoded = capacities.encode()?;
             self.health.guard(|| store_capacities(write, encoded))?;
-            *self.capacities.lock().unwrap_or_else(PoisonError::into_inner) = capacities.clone();
+            *self.capacities.lock() = capacities.clone();
         }
         Ok(())
     }
@@ -272,7 +273,7 @@ impl Database {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Open>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 
     /// The lock precedes the check of the health: a flush that fails takes the pending batches with it.

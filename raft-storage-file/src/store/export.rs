@@ -6,10 +6,11 @@
 use std::{
     collections::{BTreeSet, VecDeque},
     io::{self, Read, Write},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use crc_fast::{CrcAlgorithm, checksum};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{
     capacities::CAPACITIES_KEY,
@@ -125,7 +126,7 @@ impl Export {
     }
 
     fn rest(&self) -> MutexGuard<'_, Rest> {
-        self.rest.lock().unwrap_or_else(PoisonError::into_inner)
+        self.rest.lock()
     }
 }
 

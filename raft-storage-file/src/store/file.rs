@@ -10,12 +10,13 @@ use std::{
     io,
     ops::Range,
     sync::{
-        Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     thread,
 };
 
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use redb::{BackendError, StorageBackend};
 
 use self::{
@@ -80,7 +81,7 @@ impl StoreFile {
     }
 
     pub(super) fn lack_of_space(&self) -> Option<String> {
-        self.lack_of_space.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.lack_of_space.lock().clone()
     }
 
     /// From now on, redb's fsyncs only join the backlog. So a commit is durable after [`StoreFile::drain`].
@@ -198,15 +199,15 @@ impl StoreFile {
     }
 
     fn set_lack_of_space(&self, error: Option<String>) {
-        *self.lack_of_space.lock().unwrap_or_else(PoisonError::into_inner) = error;
+        *self.lack_of_space.lock() = error;
     }
 
     fn shared(&self) -> RwLockReadGuard<'_, Content> {
-        self.content.read().unwrap_or_else(PoisonError::into_inner)
+        self.content.read()
     }
 
     fn exclusive(&self) -> RwLockWriteGuard<'_, Content> {
-        self.content.write().unwrap_or_else(PoisonError::into_inner)
+        self.content.write()
     }
 }
 

@@ -2,11 +2,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
 };
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// A table or an index, and what its misfit does.
 pub(super) type Subject = (&'static str, Effect);
@@ -36,7 +35,7 @@ pub(super) struct Misfits {
 
 impl Misfits {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Subject, Misfit>> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+        self.all.lock()
     }
 
     fn change(&self, change: impl FnOnce(&mut BTreeMap<Subject, Misfit>)) {

@@ -1,10 +1,11 @@
 //! The background work of a store, and what the node knows about its database.
 
 use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError, Weak,
+    Arc, Weak,
     atomic::{AtomicBool, Ordering},
 };
 
+use parking_lot::Mutex;
 use raft_actor::{
     error::SnapshotError,
     internal::{DatabaseFailure, DatabaseMonitor, DatabaseWork, TableInfo},
@@ -71,36 +72,36 @@ impl Monitor {
         self.note_catalog(&stored_catalog(&database, self.schema));
         let current = Current::new(database, scrub, &self.directory);
         // The old file closes after the lock has ended.
-        let _old = std::mem::replace(&mut *lock(&self.current), current);
+        let _old = std::mem::replace(&mut *self.current.lock(), current);
     }
 
     pub(super) fn note_catalog(&self, catalog: &Catalog) {
-        let mut last = lock(&self.catalog);
+        let mut last = self.catalog.lock();
         if *last != *catalog {
             *last = catalog.clone();
         }
     }
 
     pub(super) fn watch(&self, export: &Arc<Export>) {
-        lock(&self.exports).push(Arc::downgrade(export));
+        self.exports.lock().push(Arc::downgrade(export));
     }
 
     /// Keeps slow exports from filling the disk. Returns whether work remains.
     pub(super) fn limit_growth(&self, only_if_urgent: bool) -> bool {
-        lock(&self.exports).retain(|export| export.strong_count() > 0);
-        let exports = Vec::from_iter(lock(&self.exports).iter().filter_map(Weak::upgrade));
+        self.exports.lock().retain(|export| export.strong_count() > 0);
+        let exports = Vec::from_iter(self.exports.lock().iter().filter_map(Weak::upgrade));
         exports.iter().filter(|export| export.limit_growth(&self.directory, only_if_urgent)).count() > 0
     }
 
     /// A request counts only once.
     pub(super) fn needs_rewrite(&self) -> bool {
-        self.is_rewrite_requested.swap(false, Ordering::Relaxed) || lock(&self.current).findings.needs_rewrite
+        self.is_rewrite_requested.swap(false, Ordering::Relaxed) || self.current.lock().findings.needs_rewrite
     }
 
     /// Leaves a note if the database is damaged, so that a restart does not hide that.
     pub(super) fn note_damage(&self) {
         if let Some(DatabaseFailure::Damaged(reason)) = self.failure()
-            && !std::mem::replace(&mut lock(&self.current).findings.has_note, true)
+            && !std::mem::replace(&mut self.current.lock().findings.has_note, true)
         {
             self.directory.write_note(&reason);
         }
@@ -110,9 +111,9 @@ impl Monitor {
         let (Current { database, scrub, findings }, directory) = (current, &self.directory);
         let file = database.file()?;
         database.health.guard(|| Ok(file.drain()?))?;
-        let mut scrub = lock(scrub);
+        let mut scrub = scrub.lock();
         let mut work = scrub.step(database, scrub_bytes)?;
-        let is_gone = self.replacing.try_lock().is_ok_and(|_guard| !directory.contains(database));
+        let is_gone = self.replacing.try_lock().is_some_and(|_guard| !directory.contains(database));
         if scrub.damage.is_none() && is_gone {
             scrub.damage = Some("the file was deleted or replaced".to_owned());
         }
@@ -129,30 +130,30 @@ impl Monitor {
 
 impl DatabaseMonitor for Monitor {
     fn failure(&self) -> Option<DatabaseFailure> {
-        lock(&self.current).database.health.failure()
+        self.current.lock().database.health.failure()
     }
 
     fn lack_of_space(&self) -> Option<String> {
-        lock(&self.current).database.file().ok()?.lack_of_space()
+        self.current.lock().database.file().ok()?.lack_of_space()
     }
 
     fn warning(&self) -> Option<String> {
-        let current = lock(&self.current);
+        let current = self.current.lock();
         let misfits: Option<String> = current.database.health.misfits.describe();
         current.database.file().ok().and(misfits.or(current.findings.warning.clone()))
     }
 
     fn is_impaired(&self) -> bool {
-        let Current { database, findings, .. } = &*lock(&self.current);
+        let Current { database, findings, .. } = &*self.current.lock();
         database.file().is_ok() && (findings.is_checking || !database.health.misfits.is_empty())
     }
 
     fn space_warning(&self) -> Option<String> {
-        lock(&self.current).findings.space_warning.clone()
+        self.current.lock().findings.space_warning.clone()
     }
 
     fn tables(&self) -> Vec<TableInfo> {
-        lock(&self.catalog).describe(self.schema)
+        self.catalog.lock().describe(self.schema)
     }
 
     fn request_rewrite(&self) {
@@ -160,12 +161,12 @@ impl DatabaseMonitor for Monitor {
     }
 
     fn begin_sync(&self) -> bool {
-        let database = lock(&self.current).database.clone();
+        let database = self.current.lock().database.clone();
         database.begin_sync().unwrap_or(false)
     }
 
     fn finish_sync(&self) -> Result<(), SnapshotError> {
-        let database = lock(&self.current).database.clone();
+        let database = self.current.lock().database.clone();
         database.finish_sync().map_err(|error| match database.health.failure() {
             None => SnapshotError::NoSpace { reason: error.to_string() },
             Some(_) => SnapshotError::Outdated { reason: error.to_string() },
@@ -173,10 +174,10 @@ impl DatabaseMonitor for Monitor {
     }
 
     fn work(&self, scrub_bytes: u64) -> DatabaseWork {
-        let mut worked_on = lock(&self.current).clone();
+        let mut worked_on = self.current.lock().clone();
         // The database remembers its error.
         let work = self.work_on(&mut worked_on, scrub_bytes).unwrap_or_default();
-        let mut current = lock(&self.current);
+        let mut current = self.current.lock();
         if Arc::ptr_eq(&current.database, &worked_on.database) {
             current.findings = worked_on.findings;
         }
@@ -202,8 +203,4 @@ fn warning_of(scrub: &Scrub, directory: &Directory) -> Option<String> {
     scrub.is_checking.then(|| {
         format!("the node checks that its build fits all rows in {path}; wait until it has finished")
     })
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

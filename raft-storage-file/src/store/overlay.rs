@@ -10,11 +10,12 @@ use std::{
     collections::BTreeMap,
     ops::Bound,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use raft_actor::{
     LogIndex,
     internal::execution::{ROW_OVERHEAD, encode_rows},
@@ -106,7 +107,7 @@ impl Overlay {
     }
 
     fn gaps(&self) -> MutexGuard<'_, Gaps> {
-        self.gaps.lock().unwrap_or_else(PoisonError::into_inner)
+        self.gaps.lock()
     }
 
     fn gap_at(&self, key: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {

@@ -5,12 +5,14 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Condvar, LazyLock, Mutex, MutexGuard, PoisonError,
+        Arc, LazyLock,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     thread,
     time::Duration,
 };
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// A read needs no turn for this many rows. Each KiB counts as one more row.
 const FREE_ROWS: u64 = 1 << 10;
@@ -46,12 +48,12 @@ impl Turns {
     }
 
     fn line(&self) -> MutexGuard<'_, BTreeMap<Rank, Arc<Condvar>>> {
-        self.line.lock().unwrap_or_else(PoisonError::into_inner)
+        self.line.lock()
     }
 
     fn remove(&self, line: &mut BTreeMap<Rank, Arc<Condvar>>, rank: Rank) {
         if let Some(removed) = line.remove(&rank) {
-            line.values().take(self.at_once).chain([&removed]).for_each(|call| call.notify_all());
+            line.values().take(self.at_once).chain([&removed]).for_each(|call| _ = call.notify_all());
         }
     }
 }
@@ -87,10 +89,10 @@ impl Ticket {
             return false;
         }
         let call: Arc<Condvar> = line.entry(rank).or_default().clone();
-        let waited = call.wait_timeout_while(line, self.wait_max, |line| {
+        let is_waiting = |line: &mut BTreeMap<Rank, Arc<Condvar>>| {
             line.contains_key(&rank) && line.range(..rank).nth(turns.at_once - 1).is_some()
-        });
-        !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
+        };
+        !call.wait_while_for(&mut line, is_waiting, self.wait_max).timed_out()
     }
 
     /// Passes the turn on.

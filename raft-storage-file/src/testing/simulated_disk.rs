@@ -10,10 +10,11 @@ use std::{
     future::poll_fn,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll, Wake, Waker},
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use raft_actor::runtime::BoxFuture;
 
 use crate::disk::{Disk, DiskFile, Lock};
@@ -83,38 +84,38 @@ impl SimulatedDisk {
 
     /// Returns the number of calls so far.
     pub fn calls(&self) -> Calls {
-        self.state().calls
+        self.state.lock().calls
     }
 
     /// After `calls` more calls, all calls fail. Calls that change nothing neither count nor fail.
     pub fn fail_after(&self, calls: u64, kind: io::ErrorKind) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.fail_after = Some((state.calls.total() + calls, kind));
     }
 
     /// After `calls` more calls, one call fails. Later calls succeed again. If the failed call is a flush,
     /// programs can still read the data, but it never reaches the disk, as on real systems.
     pub fn fail_once(&self, calls: u64, kind: io::ErrorKind) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.fail_once = Some((state.calls.total() + calls, kind));
     }
 
     /// Makes the next flush of a file fail. Later flushes succeed, but do not write the data of the failed
     /// one, as on real systems.
     pub fn fail_next_sync(&self) {
-        self.state().sync_fails_once = true;
+        self.state.lock().sync_fails_once = true;
     }
 
     /// After `writes` more writes, damages one write: a bit is flipped, but the write returns success.
     pub fn damage_write(&self, writes: u64) {
-        self.state().damages_after = Some(writes);
+        self.state.lock().damages_after = Some(writes);
     }
 
     /// Limits the total size of all files. Calls that would exceed this limit fail with
     /// [`io::ErrorKind::StorageFull`], but existing data can be overwritten. Default: `None`, which means no
     /// limit.
     pub fn set_bytes_max(&self, bytes_max: Option<u64>) {
-        self.state().bytes_max = bytes_max;
+        self.state.lock().bytes_max = bytes_max;
     }
 
     /// Simulates slow flushes: each flush completes when the future returned by `takes` is ready. The future
@@ -125,12 +126,12 @@ impl SimulatedDisk {
     /// flush, the disk is in the state before the first flush that was in progress. So this works only with
     /// storage that was opened with `open_simulated`, which waits before it acknowledges anything.
     pub fn set_flush_time(&self, takes: impl Fn() -> BoxFuture<'static, ()> + Send + Sync + 'static) {
-        self.state().flushes.takes = Some(Arc::new(takes));
+        self.state.lock().flushes.takes = Some(Arc::new(takes));
     }
 
     /// Returns the disk as it would be after a crash at this moment. The original does not change.
     pub fn crash(&self, unflushed: Unflushed) -> SimulatedDisk {
-        let state = self.state();
+        let state = self.state.lock();
         let mut random = fastrand::Rng::with_seed(match unflushed {
             Unflushed::Torn(seed) => seed,
             Unflushed::Kept | Unflushed::Dropped => 0,
@@ -147,13 +148,13 @@ impl SimulatedDisk {
 
     /// Returns the content of a file, as programs see it.
     pub fn bytes(&self, path: &Path) -> Option<Vec<u8>> {
-        let state = self.state();
+        let state = self.state.lock();
         state.image.names.get(path).map(|file| state.image.file(*file).seen.clone())
     }
 
     /// Lists all files.
     pub fn paths(&self) -> Vec<PathBuf> {
-        self.state().image.names.keys().cloned().collect()
+        self.state.lock().image.names.keys().cloned().collect()
     }
 
     /// Damages a file: changes its visible and its durable content.
@@ -179,7 +180,7 @@ impl SimulatedDisk {
 
     /// Changes a file on the medium itself, even while flushes are in progress.
     fn with_file(&self, path: &Path, change: impl Fn(&mut Content)) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let State { image, before_flush, .. } = &mut *state;
         for image in before_flush.iter_mut().chain([image]) {
             if let Ok(file) = image.find(path) {
@@ -188,13 +189,9 @@ impl SimulatedDisk {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Counts a call. Returns an error if the call should fail.
     fn call(&self, count: impl FnOnce(&mut Calls)) -> io::Result<MutexGuard<'_, State>> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let before = state.calls;
         if let Some((at, kind)) = state.fail_after
             && state.calls.total() >= at
@@ -227,12 +224,12 @@ fn not_found(path: &Path) -> io::Error {
 
 impl Disk for SimulatedDisk {
     fn create_folder(&self, folder: &Path) -> io::Result<()> {
-        Arc::make_mut(&mut self.state().image.folders).extend(folder.ancestors().map(Path::to_owned));
+        Arc::make_mut(&mut self.state.lock().image.folders).extend(folder.ancestors().map(Path::to_owned));
         Ok(())
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<String>> {
-        let state = self.state();
+        let state = self.state.lock();
         let Image { folders, names, .. } = &state.image;
         if !folders.contains(folder) {
             return Err(not_found(folder));
@@ -248,7 +245,7 @@ impl Disk for SimulatedDisk {
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        let file = self.state().image.find(path)?;
+        let file = self.state.lock().image.find(path)?;
         Ok(Arc::new(SimulatedFile { disk: self.clone(), file, is_direct: false }))
     }
 
@@ -258,7 +255,7 @@ impl Disk for SimulatedDisk {
     }
 
     fn open_direct(&self, path: &Path) -> io::Result<Option<Arc<dyn DiskFile>>> {
-        let file = self.state().image.find(path)?;
+        let file = self.state.lock().image.find(path)?;
         Ok(Some(Arc::new(SimulatedFile { disk: self.clone(), file, is_direct: true })))
     }
 
@@ -284,7 +281,7 @@ impl Disk for SimulatedDisk {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Lock> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if !state.locked.insert(path.to_owned()) {
             return Ok(Lock::InUse { by: "simulated".to_owned() });
         }
@@ -292,28 +289,28 @@ impl Disk for SimulatedDisk {
     }
 
     fn file_id(&self, path: &Path) -> io::Result<Option<u128>> {
-        let image = &self.state().image;
+        let image = &self.state.lock().image;
         if image.folders.contains(path) { Ok(None) } else { Ok(Some(image.find(path)? as u128)) }
     }
 
     fn free_bytes(&self, _: &Path) -> Option<u64> {
-        let state = self.state();
+        let state = self.state.lock();
         Some(state.bytes_max?.saturating_sub(state.image.bytes()))
     }
 
     fn mark(&self, folder: &Path) -> Option<u64> {
-        Some(self.state().marks.get(folder).copied().unwrap_or(0))
+        Some(self.state.lock().marks.get(folder).copied().unwrap_or(0))
     }
 
     fn set_mark(&self, folder: &Path, mark: u64) {
-        self.state().marks.insert(folder.to_owned(), mark);
+        self.state.lock().marks.insert(folder.to_owned(), mark);
     }
 
     fn settled(&self) -> Option<BoxFuture<'static, ()>> {
-        let is_flushing = self.state().before_flush.is_some();
+        let is_flushing = self.state.lock().before_flush.is_some();
         let disk = is_flushing.then(|| self.clone())?;
         Some(Box::pin(poll_fn(move |task| {
-            let mut state = disk.state();
+            let mut state = disk.state.lock();
             state.flushes.poll(task).map(|()| state.before_flush = None)
         })))
     }
@@ -346,7 +343,7 @@ struct Held {
 
 impl Drop for Held {
     fn drop(&mut self) {
-        self.disk.state().locked.remove(&self.path);
+        self.disk.state.lock().locked.remove(&self.path);
     }
 }
 
@@ -361,11 +358,11 @@ struct SimulatedFile {
 
 impl DiskFile for SimulatedFile {
     fn size(&self) -> io::Result<u64> {
-        Ok(self.disk.state().image.file(self.file).seen.len() as u64)
+        Ok(self.disk.state.lock().image.file(self.file).seen.len() as u64)
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        self.disk.state().image.file(self.file).read(offset as usize, buffer)
+        self.disk.state.lock().image.file(self.file).read(offset as usize, buffer)
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
@@ -616,14 +613,14 @@ struct Waiting(Mutex<Vec<Waker>>);
 
 impl Wake for Waiting {
     fn wake(self: Arc<Self>) {
-        let wakers = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let wakers = std::mem::take(&mut *self.0.lock());
         wakers.into_iter().for_each(Waker::wake);
     }
 }
 
 impl Flushes {
     fn poll(&mut self, task: &Context<'_>) -> Poll<()> {
-        self.waiting.0.lock().unwrap_or_else(PoisonError::into_inner).push(task.waker().clone());
+        self.waiting.0.lock().push(task.waker().clone());
         let waker = Waker::from(self.waiting.clone());
         let mut every = Context::from_waker(&waker);
         self.in_progress.retain_mut(|flush| flush.as_mut().poll(&mut every).is_pending());

@@ -6,10 +6,11 @@ use std::{
     any::Any,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use raft_actor::{
     runtime::{BoxFuture, SharedRuntime, sleep},
     storage::{GroupStorage, StorageError},
@@ -52,13 +53,9 @@ impl SimulatedStorage {
         SimulatedStorage { flush_max, disk: Mutex::new(disk) }
     }
 
-    fn disk(&self) -> MutexGuard<'_, SimulatedDisk> {
-        self.disk.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns what a process needs to open its files.
     fn attach(&self, node_id: NodeId, runtime: &SharedRuntime) -> (Arc<SimulatedDisk>, Identity, Options) {
-        let disk = self.disk().clone();
+        let disk = self.disk.lock().clone();
         if !self.flush_max.is_zero() {
             let (runtime, most) = (runtime.clone(), self.flush_max.as_nanos() as u64);
             disk.set_flush_time(move || {
@@ -86,7 +83,7 @@ impl Disk for SimulatedStorage {
     }
 
     fn cut_power(&self, chance: u64) {
-        let mut disk = self.disk();
+        let mut disk = self.disk.lock();
         // Handles to the old disk stay open, but what they write has no effect.
         *disk = disk.crash(match chance % 4 {
             0 => Unflushed::Kept,
@@ -96,7 +93,7 @@ impl Disk for SimulatedStorage {
     }
 
     fn inject(&self, fault: DiskFault, chance: u64) -> bool {
-        let disk = self.disk();
+        let disk = self.disk.lock();
         match fault {
             DiskFault::Failing if chance.is_multiple_of(2) => {
                 disk.fail_once(chance % 7, io::ErrorKind::Other)
@@ -116,22 +113,22 @@ impl Disk for SimulatedStorage {
     }
 
     fn fail_after(&self, calls: u64) -> bool {
-        self.disk().fail_after(calls, io::ErrorKind::Other);
+        self.disk.lock().fail_after(calls, io::ErrorKind::Other);
         true
     }
 
     fn repair(&self) -> bool {
-        let files: Arc<dyn crate::disk::Disk> = Arc::new(self.disk().clone());
+        let files: Arc<dyn crate::disk::Disk> = Arc::new(self.disk.lock().clone());
         files.create_folder(Path::new(NODE)).is_ok() && repair(&files, Path::new(NODE), true).is_ok()
     }
 
     fn copy(&self) -> Option<Arc<dyn Disk>> {
-        let disk = Mutex::new(self.disk().crash(Unflushed::Dropped));
+        let disk = Mutex::new(self.disk.lock().crash(Unflushed::Dropped));
         Some(Arc::new(SimulatedStorage { flush_max: self.flush_max, disk }))
     }
 
     fn select_bit(&self, chance: u64) -> Option<Box<dyn FnOnce() -> bool>> {
-        let (disk, mut random) = (self.disk().clone(), fastrand::Rng::with_seed(chance));
+        let (disk, mut random) = (self.disk.lock().clone(), fastrand::Rng::with_seed(chance));
         let mut paths = disk.paths();
         paths.retain(|path| path.extension().is_some_and(|it| it == "seg" || it == "snap"));
         let path = random.choice(paths)?;
@@ -148,7 +145,7 @@ impl Disk for SimulatedStorage {
 
     fn mount_snapshots(&self, is_mounted: bool) -> bool {
         let (from, to) = if is_mounted { (UNMOUNTED, NODE) } else { (NODE, UNMOUNTED) };
-        let disk = self.disk();
+        let disk = self.disk.lock();
         let moved = disk.paths().into_iter().filter_map(|path| {
             let target = Path::new(to).join(path.strip_prefix(from).ok()?);
             let folder = target.parent().filter(|it| it.ends_with("snapshots"))?;
@@ -159,16 +156,16 @@ impl Disk for SimulatedStorage {
     }
 
     fn files(&self) -> Option<Arc<dyn Any + Send + Sync>> {
-        Some(Arc::new(self.disk().clone()))
+        Some(Arc::new(self.disk.lock().clone()))
     }
 
     fn delete_database(&self) {
         // A failing disk keeps it.
-        let _ = self.disk().remove(Path::new(DATABASE[0]));
+        let _ = self.disk.lock().remove(Path::new(DATABASE[0]));
     }
 
     fn damage_database(&self, chance: u64) {
-        let (disk, mut random) = (self.disk(), fastrand::Rng::with_seed(chance));
+        let (disk, mut random) = (self.disk.lock(), fastrand::Rng::with_seed(chance));
         for _ in 0..random.u32(1..=8) {
             let path = Path::new(DATABASE[usize::from(random.u8(..8) == 0)]);
             if let Some(offset) = used_offset(&disk.bytes(path).unwrap_or_default(), &mut random) {
@@ -182,13 +179,13 @@ impl Disk for SimulatedStorage {
         let repair =
             SelfRepair::new(if start.has_database || start.has_store { LOG } else { NODE }, identity);
         let repair = if start.has_store { repair.with_database() } else { repair };
-        let repair = repair.with_disk(Arc::new(self.disk().clone()));
+        let repair = repair.with_disk(Arc::new(self.disk.lock().clone()));
         let repair = if start.has_shards { repair.with_shards() } else { repair };
         Box::pin(async move { repair.run(&start.survey).await })
     }
 
     fn end_faults(&self) {
-        let disk = self.disk();
+        let disk = self.disk.lock();
         disk.fail_after(NEVER, io::ErrorKind::Other);
         disk.fail_once(NEVER, io::ErrorKind::Other);
         disk.set_bytes_max(None);
@@ -246,7 +243,7 @@ where
     F: Fn(&SimulatedDisk, &SharedRuntime) -> Result<Storages, StorageError> + Send + Sync + 'static,
 {
     fn open(&self, _: NodeId, runtime: &SharedRuntime) -> Result<Storages, StorageError> {
-        let disk = self.files.disk().clone();
+        let disk = self.files.disk.lock().clone();
         (self.open)(&disk, runtime)
     }
 

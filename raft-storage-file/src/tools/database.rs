@@ -4,9 +4,10 @@ use std::{
     io,
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
+use parking_lot::Mutex;
 use raft_actor::{LogId, internal::position_in};
 use redb::{BackendError, ReadableDatabase, StorageBackend};
 
@@ -99,19 +100,15 @@ struct Changes {
     writes: Vec<(u64, Vec<u8>)>,
 }
 
-impl Overlay {
-    fn changes(&self) -> MutexGuard<'_, Changes> {
-        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+impl Overlay {}
 
 impl StorageBackend for Overlay {
     fn len(&self) -> Result<u64, BackendError> {
-        Ok(self.changes().size)
+        Ok(self.changes.lock().size)
     }
 
     fn read(&self, offset: u64, bytes: &mut [u8]) -> Result<(), BackendError> {
-        let (changes, end) = (self.changes(), offset.saturating_add(bytes.len() as u64));
+        let (changes, end) = (self.changes.lock(), offset.saturating_add(bytes.len() as u64));
         if end > changes.size {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
@@ -129,12 +126,12 @@ impl StorageBackend for Overlay {
     }
 
     fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), BackendError> {
-        self.changes().writes.push((offset, bytes.to_vec()));
+        self.changes.lock().writes.push((offset, bytes.to_vec()));
         Ok(())
     }
 
     fn set_len(&self, size: u64) -> Result<(), BackendError> {
-        let changes = &mut *self.changes();
+        let changes = &mut *self.changes.lock();
         (changes.size, changes.from_file) = (size, changes.from_file.min(size));
         for (start, written) in &mut changes.writes {
             written.truncate(usize::try_from(size.saturating_sub(*start)).unwrap_or(usize::MAX));

@@ -2,11 +2,9 @@
 //!
 //! So the code that opens a directory can also check a directory, without changing it.
 
-use std::{
-    io,
-    path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{io, path::Path, sync::Arc};
+
+use parking_lot::Mutex;
 
 use crate::disk::{Disk, DiskFile, Lock};
 
@@ -36,18 +34,14 @@ impl ReadOnlyDisk {
 
     /// Describes the discarded changes, for example "remove spare-1".
     pub(crate) fn changes(&self) -> Vec<String> {
-        self.lock_changes().clone()
+        self.changes.lock().clone()
     }
 
     fn discard(&self, change: String) {
-        let mut changes = self.lock_changes();
+        let mut changes = self.changes.lock();
         if !changes.contains(&change) {
             changes.push(change);
         }
-    }
-
-    fn lock_changes(&self) -> MutexGuard<'_, Vec<String>> {
-        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,13 +4,9 @@
 //! lays the machine aside meanwhile. If the read turns out long, the applier takes the machine to another
 //! worker, and the read keeps its thread until it ends.
 
-use std::{
-    future::poll_fn,
-    pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    task::Poll,
-    time::Duration,
-};
+use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
+
+use parking_lot::Mutex;
 
 use super::{Applier, Machine, Stop, database::read_error};
 use crate::{
@@ -60,7 +56,7 @@ impl Shelf {
         began: Time,
     ) -> Option<(Box<Machine>, Time)> {
         let (now, database) = (machine.read_time, machine.database.clone());
-        *self.lock() = Some((machine, Running { read: read.clone(), view: view.clone(), began }));
+        *self.0.lock() = Some((machine, Running { read: read.clone(), view: view.clone(), began }));
         read.run(view.state(), now, &|| {
             // The repair of a damaged database ends the view, so this order misses neither.
             let damage: Option<ReadError> = read_error(database.as_ref());
@@ -68,11 +64,7 @@ impl Shelf {
         });
         let ended: Time = runtime.now();
         // Simulated work runs at once, so only this check lets its applier take the machine in time.
-        self.lock().take_if(|_| ended.since(began) < LONG).map(|(machine, _)| (machine, ended))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<(Box<Machine>, Running)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().take_if(|_| ended.since(began) < LONG).map(|(machine, _)| (machine, ended))
     }
 }
 
@@ -124,11 +116,11 @@ impl Applier {
         timer.reset(context.now().after(LONG));
         let ended = poll_fn(|task| {
             if let Poll::Ready(worked) = job.as_mut().poll(task) {
-                return Poll::Ready((Some(worked), shelf.lock().take()));
+                return Poll::Ready((Some(worked), shelf.0.lock().take()));
             }
             while timer.poll(task).is_ready() {
                 let now: Time = context.now();
-                let mut laid_aside = shelf.lock();
+                let mut laid_aside = shelf.0.lock();
                 // The worker drops its handle after the last read.
                 if laid_aside.is_none() && Arc::strong_count(&shelf) == 1 {
                     break;

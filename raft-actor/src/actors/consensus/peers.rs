@@ -16,8 +16,10 @@ mod removal;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
+
+use parking_lot::Mutex;
 
 use self::{
     addresses::Addresses, moves::Moves, outdated_members::OutdatedMembers, rejections::Rejections,
@@ -73,7 +75,7 @@ impl Peers {
         raft: &Raft,
         config: &Config,
     ) -> Peers {
-        expected.lock().own_disk = raft.identity().incarnation;
+        expected.0.lock().own_disk = raft.identity().incarnation;
         let mut peers = Peers {
             start_replicator,
             started: 0,
@@ -95,8 +97,8 @@ impl Peers {
     /// Opens, moves and closes connections, so that they match the peers of the core.
     pub(crate) fn follow_members(&mut self, raft: &Raft) {
         self.close_others(raft);
-        self.expected.lock().history = raft.membership().history_marks();
-        self.expected.lock().disks.retain(|node, _| knows_disk(*node, raft));
+        self.expected.0.lock().history = raft.membership().history_marks();
+        self.expected.0.lock().disks.retain(|node, _| knows_disk(*node, raft));
         for (node, address) in self.addresses.follow_members(raft) {
             if let Some(peer) = self.connected.get(&node) {
                 peer.replicator.send(ToReplicator::ChangeAddress(address));
@@ -118,7 +120,7 @@ impl Peers {
 
     pub(crate) fn follow_removal(&mut self, raft: &Raft, now: Time) {
         self.is_removed = self.removal.follow(raft, now);
-        self.expected.lock().is_removed = self.is_removed;
+        self.expected.0.lock().is_removed = self.is_removed;
     }
 
     /// Closes the connections to nodes that are not peers of the core. A reply opens one again.
@@ -131,8 +133,8 @@ impl Peers {
     fn update_route(&mut self, node: NodeId, raft: &Raft) {
         self.addresses.update_expected(node, raft);
         match knows_disk(node, raft) {
-            true => self.expected.lock().disks.insert(node, self.addresses.expected(node)),
-            false => self.expected.lock().disks.remove(&node),
+            true => self.expected.0.lock().disks.insert(node, self.addresses.expected(node)),
+            false => self.expected.0.lock().disks.remove(&node),
         };
         self.update_replicator(node);
     }
@@ -281,7 +283,7 @@ impl Peers {
             raft.is_main_group() && (raft.standing().may_be_second_cluster || raft.fence().is_some());
         // A node that catches up can have members from before the leader was added.
         let nodes = || raft.peers().keys().copied().chain(raft.leader()).collect();
-        self.expected.lock().nodes = (has_leader && !needs_strangers).then(nodes);
+        self.expected.0.lock().nodes = (has_leader && !needs_strangers).then(nodes);
     }
 }
 
@@ -318,28 +320,24 @@ struct Expected {
 }
 
 impl ExpectedPeers {
-    fn lock(&self) -> MutexGuard<'_, Expected> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn contains(&self, node: NodeId) -> bool {
-        self.lock().nodes.as_ref().is_none_or(|expected| expected.contains(&node))
+        self.0.lock().nodes.as_ref().is_none_or(|expected| expected.contains(&node))
     }
 
     pub(crate) fn disk_of(&self, node: NodeId) -> Option<Arc<ExpectedDisk>> {
-        self.lock().disks.get(&node).cloned()
+        self.0.lock().disks.get(&node).cloned()
     }
 
     pub(crate) fn is_removed(&self) -> bool {
-        self.lock().is_removed
+        self.0.lock().is_removed
     }
 
     /// See [`Membership::history_marks`](crate::Membership::history_marks).
     pub(crate) fn history_marks(&self) -> Vec<u32> {
-        self.lock().history.clone()
+        self.0.lock().history.clone()
     }
 
     pub(crate) fn own_disk(&self) -> u64 {
-        self.lock().own_disk
+        self.0.lock().own_disk
     }
 }

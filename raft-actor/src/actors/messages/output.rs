@@ -6,11 +6,12 @@ use std::{
     any::Any,
     future::poll_fn,
     mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Poll, Waker},
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::oneshot;
 use tracing::Span;
@@ -103,7 +104,7 @@ impl<O> Pending<O> {
     pub(crate) async fn result(mut self) -> WriteResult<O> {
         let answered = poll_fn(|task| {
             let Some(slot) = &self.0 else { return Poll::Pending };
-            let mut state = slot.lock();
+            let mut state = slot.state.lock();
             match mem::replace(&mut *state, State::Waiting(None)) {
                 State::Answered(result) => Poll::Ready(result),
                 _ => {
@@ -136,7 +137,7 @@ impl<O> Drop for Pending<O> {
     /// Releases the waker, which would keep the caller's task in memory.
     fn drop(&mut self) {
         if let Some(slot) = &self.0 {
-            let _previous = mem::replace(&mut *slot.lock(), State::Waiting(None));
+            let _previous = mem::replace(&mut *slot.state.lock(), State::Waiting(None));
         }
     }
 }
@@ -155,20 +156,15 @@ enum State<O> {
 impl<O> Drop for Slot<O> {
     fn drop(&mut self) {
         if mem::needs_drop::<O>() {
-            discard(mem::replace(&mut *self.lock(), State::Waiting(None)));
+            discard(mem::replace(&mut *self.state.lock(), State::Waiting(None)));
         }
     }
 }
 
 impl<O> Slot<O> {
     #[inline]
-    fn lock(&self) -> MutexGuard<'_, State<O>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    #[inline]
     fn set(&self, result: WriteResult<O>) {
-        let previous = mem::replace(&mut *self.lock(), State::Answered(result));
+        let previous = mem::replace(&mut *self.state.lock(), State::Answered(result));
         if let State::Waiting(Some(waker)) = previous {
             waker.wake();
         }
@@ -205,7 +201,7 @@ struct Callback<O, F> {
 #[cfg(feature = "actix")]
 impl<O, F: FnOnce(WriteResult<O>)> Callback<O, F> {
     fn call(&self, result: WriteResult<O>) {
-        let receive = self.receive.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let receive = self.receive.lock().take();
         if let Some(receive) = receive {
             receive(result);
         }

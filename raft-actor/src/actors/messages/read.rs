@@ -5,11 +5,12 @@ use std::{
     fmt,
     panic::{AssertUnwindSafe, catch_unwind},
     str::FromStr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     thread,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::{
@@ -112,12 +113,12 @@ impl<R: Send, F: FnOnce(&dyn Any, ClusterTime) -> R + Send> Answer for Call<F, R
     }
 
     fn has_begun(&self) -> bool {
-        self.look.lock().unwrap_or_else(PoisonError::into_inner).is_none()
+        self.look.lock().is_none()
     }
 }
 
 fn take<T>(slot: &Mutex<Option<T>>) -> Option<T> {
-    slot.lock().unwrap_or_else(PoisonError::into_inner).take()
+    slot.lock().take()
 }
 
 /// Who reads, and how.

@@ -1,8 +1,9 @@
 //! The client that waits for a write, on this node or on another one.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::{
     ToReplicator,
@@ -157,7 +158,7 @@ impl ReceivedWrite {
     }
 
     fn set(self, result: Result<(LogId, Bytes), WriteError>) {
-        self.batch.results.lock().unwrap_or_else(PoisonError::into_inner)[self.position] = result;
+        self.batch.results.lock()[self.position] = result;
     }
 }
 
@@ -171,7 +172,7 @@ struct ReceivedBatch {
 
 impl Drop for ReceivedBatch {
     fn drop(&mut self) {
-        let results = std::mem::take(self.results.get_mut().unwrap_or_else(PoisonError::into_inner));
+        let results = std::mem::take(self.results.get_mut());
         let reply = ForwardWritesReply { id: self.id, results };
         self.reply_to.send(ToReplicator::Send(Message::ForwardWritesReply(reply)));
     }

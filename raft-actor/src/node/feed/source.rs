@@ -10,7 +10,7 @@
 use std::{
     collections::VecDeque,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -18,6 +18,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{FutureExt, future::Shared};
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::{
@@ -60,17 +61,17 @@ impl Source {
 
     /// Called for a new reader. Returns the number of the latest event.
     pub(super) async fn latest(&self) -> Result<u64, ReadError> {
-        let end = self.tail().end();
+        let end = self.tail.lock().end();
         let latest = (self.fetch)(None, false).await?.after;
         // The recovery of a shard has discarded the events in the tail.
         if latest < end {
-            self.tail().restart(latest);
+            self.tail.lock().restart(latest);
         }
         Ok(latest)
     }
 
     pub(super) fn purge(&self) {
-        let mut tail = self.tail();
+        let mut tail = self.tail.lock();
         (tail.start, tail.events, tail.bytes) = (tail.end(), VecDeque::new(), 0);
         self.purges.fetch_add(1, Ordering::Relaxed);
     }
@@ -88,7 +89,7 @@ impl Source {
         Box::pin(async move {
             loop {
                 let (from, fetching) = {
-                    let mut tail = self.tail();
+                    let mut tail = self.tail.lock();
                     if let Some(event) = tail.event_after(after).filter(|_| uses_tail) {
                         return Ok(Page { after, events: vec![event] });
                     }
@@ -117,7 +118,7 @@ impl Source {
         let (reply, page) = oneshot::channel();
         self.spawn(async move {
             let page = (source.fetch)(Some(from), true).await;
-            let mut tail = source.tail();
+            let mut tail = source.tail.lock();
             match &page {
                 _ if tail.end() != from => {}
                 Ok(page) => tail.append(page, wanted),
@@ -146,10 +147,6 @@ impl Source {
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.runtime.spawn("change feed", Affinity::Any, Box::pin(task));
-    }
-
-    fn tail(&self) -> MutexGuard<'_, Tail> {
-        self.tail.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

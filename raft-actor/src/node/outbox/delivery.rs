@@ -6,12 +6,13 @@ use std::{
     error::Error,
     iter::successors,
     panic::AssertUnwindSafe,
-    sync::{Arc, Mutex, OnceLock, PoisonError, Weak},
+    sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::Semaphore;
 
@@ -142,7 +143,7 @@ impl Delivery {
 
     /// Returns the outboxes that this node drains as the leader of a group.
     pub(super) fn trackers(&self, group: GroupId) -> BTreeMap<Option<ShardId>, Arc<Tracker>> {
-        let trackers = self.trackers.lock().unwrap_or_else(PoisonError::into_inner);
+        let trackers = self.trackers.lock();
         let own = trackers.iter().filter(|((it, _), _)| *it == group);
         own.filter_map(|((_, shard), tracker)| Some((*shard, tracker.upgrade()?))).collect()
     }
@@ -193,7 +194,7 @@ pub(super) struct Leader {
 impl Leader {
     pub(super) fn track(&self, shard: Option<ShardId>) -> Arc<Tracker> {
         let tracker: Arc<Tracker> = Arc::default();
-        let mut trackers = self.delivery.trackers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut trackers = self.delivery.trackers.lock();
         trackers.insert((self.node.group(), shard), Arc::downgrade(&tracker));
         tracker
     }

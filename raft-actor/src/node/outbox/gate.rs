@@ -1,10 +1,8 @@
 //! Lets the backups of shards hold the deliveries of a process.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeMap;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::{
@@ -29,7 +27,7 @@ struct State {
 impl Gate {
     /// Sets the end of a backup's hold. Returns the stamp of the last delivery.
     pub(crate) fn hold(&self, backup: u64, now: Time, until: Time) -> u64 {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.holds.insert(backup, until);
         state.holds.retain(|_, until| *until > now);
         self.changed.notify_waiters();
@@ -48,17 +46,12 @@ impl Gate {
     }
 
     fn try_pass(&self, now: Time) -> Result<(), Time> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if let Some(until) = state.holds.values().max().filter(|until| **until > now) {
             return Err(*until);
         }
         // With a plain count, a restarted process would repeat its stamps.
         state.stamp = now.0.max(state.stamp + 1);
         Ok(())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // Only our own code runs under this lock, so the state is valid even if the lock is poisoned.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -2,8 +2,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
 };
+
+use parking_lot::Mutex;
 
 use super::{
     delivery::{Delivery, GRACE},
@@ -70,14 +72,9 @@ struct Content {
 }
 
 impl Registry {
-    fn lock(&self) -> MutexGuard<'_, Content> {
-        // Only our own code runs under this lock, so the state is valid even if the lock is poisoned.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the reason if an outbox should have a delivery by now.
     pub(in crate::node) fn undelivered(&self, now: Time) -> Option<String> {
-        let content = self.lock();
+        let content = self.0.lock();
         let outbox = content.declared.iter().find(|it| it.exists && it.delivery.is_none());
         outbox.filter(|_| content.expected_by <= now).map(|outbox| match outbox.name {
             Some(name) if !(outbox.is_main && outbox.has_plain_keys) => {
@@ -88,19 +85,19 @@ impl Registry {
     }
 
     pub(in crate::node) fn backlogs(&self) -> BTreeMap<String, Backlog> {
-        self.lock().watched.iter().map(|(name, (_, backlog))| ((*name).to_owned(), *backlog)).collect()
+        self.0.lock().watched.iter().map(|(name, (_, backlog))| ((*name).to_owned(), *backlog)).collect()
     }
 
     pub(super) fn report(&self, delivery: &Arc<Delivery>, backlog: Backlog) {
-        self.lock().watched.insert(delivery.name, (Arc::downgrade(delivery), backlog));
+        self.0.lock().watched.insert(delivery.name, (Arc::downgrade(delivery), backlog));
     }
 
     pub(super) fn delivery(&self, name: &str) -> Option<Arc<Delivery>> {
-        self.lock().watched.get(name)?.0.upgrade()
+        self.0.lock().watched.get(name)?.0.upgrade()
     }
 
     fn claim(&self, delivery: &Delivery) -> Result<(), String> {
-        let (mut content, name) = (self.lock(), delivery.name);
+        let (mut content, name) = (self.0.lock(), delivery.name);
         let is_taken = content.declared.iter().any(|it| it.delivery == Some(name));
         let plain = content.declared.iter().filter(|it| it.has_plain_keys).find_map(|it| it.delivery);
         let served = BTreeMap::from_iter(content.declared.iter().filter_map(|it| it.queue.zip(it.delivery)));
@@ -137,7 +134,7 @@ impl Registry {
 
 impl<S: BatchStateMachine> Node<S> {
     pub(crate) fn expect_deliveries(&self, declared: Vec<Declared>) {
-        let mut content = self.0.outboxes.lock();
+        let mut content = self.0.outboxes.0.lock();
         (content.declared, content.expected_by) = (declared, self.0.runtime.now().after(GRACE));
     }
 }
@@ -151,10 +148,10 @@ impl Shared {
     }
 
     pub(crate) fn delivery_gate(&self) -> Arc<Gate> {
-        self.outboxes.lock().gate.clone()
+        self.outboxes.0.lock().gate.clone()
     }
 
     pub(crate) fn has_outbox(&self) -> bool {
-        self.outboxes.lock().declared.iter().any(|it| it.exists || it.delivery.is_some())
+        self.outboxes.0.lock().declared.iter().any(|it| it.exists || it.delivery.is_some())
     }
 }

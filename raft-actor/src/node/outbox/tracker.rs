@@ -2,11 +2,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use futures_util::future::AbortHandle;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::{
@@ -69,8 +69,7 @@ pub(super) struct Tracker {
 
 impl Tracker {
     pub(super) fn lock(&self) -> MutexGuard<'_, Events> {
-        // Only our own code runs under this lock, so the state is valid even if the lock is poisoned.
-        self.events.lock().unwrap_or_else(PoisonError::into_inner)
+        self.events.lock()
     }
 }
 

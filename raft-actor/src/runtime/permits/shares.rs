@@ -1,6 +1,8 @@
 //! One limit for several groups, of which none can starve the others.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak, atomic::Ordering};
+use std::sync::{Arc, Weak, atomic::Ordering};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{BYTES_MAX, COUNT_MAX, Permits, Pool, unpack};
 use crate::types::GroupId;
@@ -46,7 +48,7 @@ impl Shares {
     }
 
     fn replace(&self, group: GroupId, pool: Option<&Arc<Pool>>) {
-        let mut users: MutexGuard<'_, Vec<User>> = self.users();
+        let mut users: MutexGuard<'_, Vec<User>> = self.users.lock();
         users.retain(|user| user.pool.strong_count() > 0);
         users.iter_mut().filter(|user| user.group == Some(group)).for_each(|user| user.group = None);
         users.extend(pool.map(|pool| User { group: Some(group), pool: Arc::downgrade(pool) }));
@@ -64,13 +66,8 @@ impl Shares {
 
     /// Returns the number and the size of the permits of all users.
     pub(super) fn usage(&self) -> (u64, u64) {
-        let pools: Vec<Arc<Pool>> = self.users().iter().filter_map(|user| user.pool.upgrade()).collect();
+        let pools: Vec<Arc<Pool>> = self.users.lock().iter().filter_map(|user| user.pool.upgrade()).collect();
         let usages = pools.iter().map(|pool| unpack(pool.in_use.load(Ordering::Relaxed)));
         usages.fold(self.common.usage(), |sum, (count, bytes)| (sum.0 + count, sum.1 + bytes))
-    }
-
-    fn users(&self) -> MutexGuard<'_, Vec<User>> {
-        // Only our own code runs under this lock, so the list is valid even if the lock is poisoned.
-        self.users.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

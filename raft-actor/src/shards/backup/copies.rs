@@ -1,19 +1,16 @@
 //! What a replica does for backups: it holds copies of its shards for them, and installs shards from them.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::{
     error::WriteError,
     node::{Consistency, counter_floor},
     runtime::on_worker,
     shards::{
-        checksum, lock,
+        checksum,
         requests::{BackupRequest, CopyInfo, Outcome, Reply, Target, write_error},
         routing::{Addressee, Router, part_of},
         state::{Export, GroupCommand, Step, index_in},
@@ -69,7 +66,7 @@ impl Copies {
         };
         let held: Held = Held { of: (shard, owner.generation), export, used: router.runtime().now() };
         // A copy contains the application's state, so it is dropped without the lock.
-        let _previous: Option<Held> = lock(&self.0).insert(backup, held);
+        let _previous: Option<Held> = self.0.lock().insert(backup, held);
         let version: u32 = replica.membership().await.version();
         Ok(Reply::Copy(CopyInfo { version, ..info }))
     }
@@ -78,7 +75,7 @@ impl Copies {
         let &Addressee { router, target: Target { shard, owner, .. }, .. } = at;
         let is_wanted = |held: &Held| held.of == (shard, owner.generation);
         let use_copy = || {
-            let mut copies = lock(&self.0);
+            let mut copies = self.0.lock();
             let held: &mut Held = copies.get_mut(&backup).filter(|held| is_wanted(held))?;
             held.used = router.runtime().now();
             Some(held.export.clone())
@@ -89,7 +86,7 @@ impl Copies {
         if use_copy().is_some()
             && matches!(reply, Reply::Part { size, .. } if offset.saturating_add(bytes_max) >= size)
         {
-            let _sent: Option<Held> = lock(&self.0).remove(&backup);
+            let _sent: Option<Held> = self.0.lock().remove(&backup);
         }
         Ok(reply)
     }
@@ -101,7 +98,7 @@ impl Copies {
         let is_unused = |_: &u64, held: &mut Held| {
             now.since(held.used) > unused_max && Arc::strong_count(&held.export) == 1
         };
-        let _unused: Vec<(u64, Held)> = lock(&self.0).extract_if(.., is_unused).collect();
+        let _unused: Vec<(u64, Held)> = self.0.lock().extract_if(.., is_unused).collect();
     }
 }
 

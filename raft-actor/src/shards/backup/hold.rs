@@ -9,18 +9,18 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::{
     node::AnyNode,
     runtime::{Affinity, sleep, timeout},
     shards::{
-        lock,
         requests::{Outcome, Reply, Request, Target, unreachable},
         routing::{RETRY_MAX, Router},
     },
@@ -75,15 +75,15 @@ impl Hold {
 
     /// Called before each piece of the backup. The first call waits until the deliveries are held.
     pub(super) async fn extend(&self) -> Result<(), String> {
-        lock(&self.lease.state).used = self.lease.router.runtime().now();
-        let has_begun = lock(&self.lease.state).has_begun;
+        self.lease.state.lock().used = self.lease.router.runtime().now();
+        let has_begun = self.lease.state.lock().has_begun;
         if !has_begun {
             // While a group has no leader, the attempts of a backup must not hold the other groups.
             self.lease.reach_leaders(Duration::ZERO).await?;
             self.confirm().await?;
-            lock(&self.lease.state).has_begun = true;
+            self.lease.state.lock().has_begun = true;
         }
-        lock(&self.lease.state).check()
+        self.lease.state.lock().check()
     }
 
     /// Waits until the leaders of all groups have confirmed that the hold still lasts.
@@ -97,7 +97,7 @@ impl Lease {
     async fn keep(self: Arc<Self>, mut ended: oneshot::Receiver<()>) {
         let runtime = self.router.runtime();
         while timeout(runtime, RENEW_EVERY, &mut ended).await.is_none() {
-            let State { has_begun, used, .. } = *lock(&self.state);
+            let State { has_begun, used, .. } = *self.state.lock();
             let duration = if runtime.now().since(used) > IDLE_MAX { Duration::ZERO } else { self.duration };
             if has_begun && self.renew(duration).await.is_err() {
                 break;
@@ -137,13 +137,13 @@ impl Lease {
 
     /// Returns whether the backup can continue without a further response.
     async fn renew(&self, duration: Duration) -> Result<bool, String> {
-        lock(&self.state).check()?;
+        self.state.lock().check()?;
         if self.is_stopping() {
             return Err("this node is stopping".to_owned());
         }
         let asked = self.router.runtime().now();
         let replies = self.ask(self.nodes(), duration).await;
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let led = BTreeSet::from_iter(replies.into_iter().flat_map(|(node, it)| state.record(node, it)));
         let groups = BTreeSet::from_iter(self.router.map.get().shards.iter().map(|it| it.group));
         state.led_at.extend(led.iter().map(|group| (*group, asked)));
@@ -162,7 +162,7 @@ impl Lease {
         let (router, request) = (&self.router, Request::Hold { backup: self.backup, millis });
         // A dead follower must cost little time, but a busy leader must get enough.
         let time =
-            router.config.election_timeout_max.saturating_mul(lock(&self.state).misses.saturating_add(1));
+            router.config.election_timeout_max.saturating_mul(self.state.lock().misses.saturating_add(1));
         let ask = |node| {
             let sent = router.send_to_node(node, Target::NODE, request.clone());
             async move { (node, timeout(router.runtime(), time, sent).await) }

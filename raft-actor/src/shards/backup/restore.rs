@@ -8,11 +8,12 @@ use std::{
     fs::File,
     io::{self, BufReader},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::{
     backup::{BackupReader, SavedShard},
@@ -22,7 +23,6 @@ use crate::{
     node::{FirstState, Leading, creation::found_cluster},
     runtime::{Watch, on_worker, sleep, until},
     shards::{
-        lock,
         requests::{
             BackupRequest, Outcome, Owner, Reply, Request, Target, problem, unreachable, write_error,
         },
@@ -208,12 +208,12 @@ pub(crate) async fn install(
     data: Bytes,
 ) -> Result<(), MapError> {
     let mut size = PartSize::new(router);
-    size.pace = lock(&restores.pace).filter(|_| !is_start).unwrap_or(size.pace);
+    size.pace = restores.pace.lock().filter(|_| !is_start).unwrap_or(size.pace);
     for (number, part) in size.split(data).enumerate() {
         let is_first: bool = is_start && number == 0;
         send_step(router, target, BackupRequest::Install { is_first, part }).await?;
     }
-    *lock(&restores.pace) = Some(size.pace);
+    *restores.pace.lock() = Some(size.pace);
     Ok(())
 }
 

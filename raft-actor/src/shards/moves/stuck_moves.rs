@@ -2,12 +2,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Mutex,
     time::Duration,
 };
 
+use parking_lot::Mutex;
+
 use crate::{
-    shards::{lock, state::ShardMap},
+    shards::state::ShardMap,
     status::{Alarm, problems::ProblemKind},
     types::{GroupId, ShardId, Time},
 };
@@ -28,7 +29,7 @@ struct Awaited {
 
 impl Arrivals {
     pub(crate) fn follow(&self, map: &ShardMap, now: Time) {
-        let mut groups = lock(&self.0);
+        let mut groups = self.0.lock();
         let mut before = std::mem::take(&mut *groups);
         for (shard, group) in map.placements().filter_map(|(shard, it)| Some((shard, it.moving_to?))) {
             groups.entry(group).or_default().shards.insert(shard);
@@ -41,18 +42,18 @@ impl Arrivals {
 
     /// Called for each copied part. After an error, only an arrival counts, because each retry copies again.
     pub(super) fn note_progress(&self, group: GroupId, now: Time) {
-        if let Some(awaited) = lock(&self.0).get_mut(&group).filter(|it| it.error.is_none()) {
+        if let Some(awaited) = self.0.lock().get_mut(&group).filter(|it| it.error.is_none()) {
             awaited.since = now;
         }
     }
 
     pub(super) fn note_error(&self, group: GroupId, error: &str) {
-        lock(&self.0).entry(group).and_modify(|awaited| awaited.error = Some(error.to_owned()));
+        self.0.lock().entry(group).and_modify(|awaited| awaited.error = Some(error.to_owned()));
     }
 
     /// Only the leader of a group reports it, because it pulls the shards, and knows the cause.
     pub(crate) fn alarms(&self, now: Time, leads: impl Fn(&GroupId) -> bool) -> Vec<Alarm> {
-        let groups = lock(&self.0);
+        let groups = self.0.lock();
         let stuck = groups.iter().filter(|(group, it)| now.since(it.since) >= STUCK_AFTER && leads(group));
         Vec::from_iter(stuck.map(|(group, Awaited { error, .. })| {
             ProblemKind::MoveStuck.alarm(format!(

@@ -3,13 +3,10 @@
 //! During a rolling upgrade, the members of the previous group can write different snapshots of one shard,
 //! and the members of the next group may not read all of them. So the leader looks for a copy that suits all.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use super::stuck_moves::Arrivals;
@@ -18,7 +15,6 @@ use crate::{
     membership::Membership,
     runtime::{on_worker, timeout},
     shards::{
-        lock,
         requests::{Outcome, Release, Reply, Request, Target, write_error},
         routing::{Addressee, Router, ShardCopy, WAIT_MAX, download, export, part_of},
         state::{GroupCommand, Step},
@@ -192,7 +188,7 @@ impl Trials {
     ) -> Outcome {
         let key: TrialKey = (source.shard, source.owner.generation, checksum);
         let trial: Arc<OnceCell<Verdict>> = {
-            let mut trials = lock(&self.0);
+            let mut trials = self.0.lock();
             trials.retain(|(shard, generation, _), _| *shard != key.0 || *generation >= key.1);
             trials.entry(key).or_default().clone()
         };

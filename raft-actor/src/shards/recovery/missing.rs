@@ -5,14 +5,16 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
+
+use parking_lot::Mutex;
 
 use crate::{
     node::Consistency,
     runtime::{Backoff, sleep},
     shards::{
-        Error, RETRY_MAX, RETRY_MIN, lock,
+        Error, RETRY_MAX, RETRY_MIN,
         requests::{BackupRequest, CopyInfo, Outcome, Owner, Reply, Request, Target},
         routing::Router,
         state::{GroupState, Placement, Replica, ShardMap, Stage},
@@ -45,11 +47,11 @@ pub(crate) struct MissingShards(Mutex<BTreeMap<GroupId, Absences>>);
 impl MissingShards {
     pub(crate) fn mark_unchecked(&self, map: &ShardMap, group: GroupId) {
         let absences = Absences(owned(map, group).map(|(shard, _)| (shard, Absence::Unchecked)).collect());
-        lock(&self.0).insert(group, absences);
+        self.0.lock().insert(group, absences);
     }
 
     pub(crate) fn add_to(&self, evidence: &mut Evidence, group: GroupId) {
-        let groups = lock(&self.0);
+        let groups = self.0.lock();
         let Some(absences) = groups.get(&group) else { return };
         for (&shard, absence) in &absences.0 {
             match absence {
@@ -128,7 +130,7 @@ async fn check(
 ) -> Result<bool, Error> {
     let group = replica.group();
     let stages = replica.read(|shards| shards.stages()).await?;
-    let previous = lock(&missing.0).get(&group).cloned().unwrap_or_default();
+    let previous = missing.0.lock().get(&group).cloned().unwrap_or_default();
     let (mut absences, mut has_failed) = (Absences::default(), false);
     for (shard, placement) in owned(map, group) {
         match stages.get(&shard) {
@@ -150,7 +152,7 @@ async fn check(
         absences.alarms().for_each(|alarm| tracing::error!("{}", alarm.message));
     }
     let is_complete = absences.0.is_empty() && !has_failed;
-    lock(&missing.0).insert(group, absences);
+    missing.0.lock().insert(group, absences);
     Ok(is_complete)
 }
 

@@ -4,11 +4,12 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     future::poll_fn,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::{
@@ -18,7 +19,7 @@ use crate::{
     membership::Membership,
     message::{Envelope, Message, ShardMessage},
     runtime::{Permit, Permits, Shares, sleep, timeout, until},
-    shards::{MAP_GROUP, lock, requests::unreachable, state::ShardMap},
+    shards::{MAP_GROUP, requests::unreachable, state::ShardMap},
     state_machine::Allowance,
     transport::PeerLink,
     types::{GroupId, NodeId, SenderIdentity, Time},
@@ -111,29 +112,29 @@ impl Peers {
     }
 
     pub(crate) fn set_nodes(&self, nodes: Membership) {
-        lock(&self.state).nodes = nodes;
+        self.state.lock().nodes = nodes;
     }
 
     pub(crate) fn address(&self, node: NodeId) -> Option<String> {
-        lock(&self.state).nodes.address(node).map(str::to_owned)
+        self.state.lock().nodes.address(node).map(str::to_owned)
     }
 
     /// Reserves memory for a request or a reply.
     pub(super) fn reserve(&self, group: GroupId, body: &Bytes) -> Result<Permit, WriteError> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let permits: &Permits = state.permits.entry(group).or_insert_with(|| self.shares.add(group));
         permits.try_acquire(body.len() as u64).ok_or(WriteError::Overloaded)
     }
 
     /// Returns the allowance for the result of one request from `node`, until the reply is sent.
     pub(super) fn allowance_for(&self, node: NodeId) -> Allowance {
-        lock(&self.state).results.entry(node).or_insert_with(|| Allowance::new(self.result_bytes_max)).share()
+        self.state.lock().results.entry(node).or_insert_with(|| Allowance::new(self.result_bytes_max)).share()
     }
 
     /// Frees the shares of the groups that have left.
     pub(crate) fn follow(&self, map: &ShardMap) {
         for (group, _) in
-            lock(&self.state).permits.extract_if(.., |group, _| map.former_groups.contains(group))
+            self.state.lock().permits.extract_if(.., |group, _| map.former_groups.contains(group))
         {
             self.shares.remove(group);
         }
@@ -141,19 +142,19 @@ impl Peers {
 
     pub(crate) fn is_unresponsive(&self, node: NodeId) -> bool {
         let now = self.groups.runtime().now();
-        lock(&self.state).silent_since.retain(|_, since| now.since(*since) < AVOID_MAX);
+        self.state.lock().silent_since.retain(|_, since| now.since(*since) < AVOID_MAX);
         self.is_silent(node, SILENCE_MAX)
     }
 
     /// Returns whether a node has owed a reply for longer than `duration`, and has sent none since.
     pub(crate) fn is_silent(&self, node: NodeId, duration: Duration) -> bool {
         let now = self.groups.runtime().now();
-        lock(&self.state).silent_since.get(&node).is_some_and(|since| now.since(*since) > duration)
+        self.state.lock().silent_since.get(&node).is_some_and(|since| now.since(*since) > duration)
     }
 
     pub(super) fn stopping_since(&self, node: NodeId) -> Option<Time> {
         let now = self.groups.runtime().now();
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.stopping_since.retain(|_, since| now.since(*since) < AVOID_MAX);
         state.stopping_since.get(&node).copied()
     }
@@ -162,31 +163,31 @@ impl Peers {
     /// have ended. They would otherwise end with its connection, with an unknown outcome.
     pub(super) async fn avoid(&self, node: NodeId) {
         let runtime = self.groups.runtime();
-        lock(&self.state).stopping_since.insert(node, runtime.now());
+        self.state.lock().stopping_since.insert(node, runtime.now());
         let mut requests: Vec<(NodeId, u64)> =
-            lock(&self.state).waiting.keys().copied().filter(|(to, _)| *to == node).collect();
+            self.state.lock().waiting.keys().copied().filter(|(to, _)| *to == node).collect();
         while !requests.is_empty() {
             sleep(runtime, CHECK_EVERY).await;
-            let state = lock(&self.state);
+            let state = self.state.lock();
             requests.retain(|request| state.waiting.contains_key(request));
         }
     }
 
     /// Refuses new requests, and waits until those in flight have ended.
     pub(crate) async fn close(&self) {
-        lock(&self.state).is_closed = true;
-        while !lock(&self.state).waiting.is_empty() {
+        self.state.lock().is_closed = true;
+        while !self.state.lock().waiting.is_empty() {
             sleep(self.groups.runtime(), CHECK_EVERY).await;
         }
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        lock(&self.state).is_closed
+        self.state.lock().is_closed
     }
 
     /// Returns all nodes except this one.
     pub(crate) fn others(&self) -> Vec<NodeId> {
-        lock(&self.state).nodes.nodes().filter(|node| *node != self.groups.id()).collect()
+        self.state.lock().nodes.nodes().filter(|node| *node != self.groups.id()).collect()
     }
 
     /// Sends a request once, and returns the reply. The node has not received the request if the error is
@@ -198,11 +199,11 @@ impl Peers {
         let id = runtime.random();
         let (reply, replied) = oneshot::channel();
         let _waiting = Waiting { peers: self, key: (to, id) };
-        lock(&self.state).waiting.insert((to, id), reply);
+        self.state.lock().waiting.insert((to, id), reply);
         if self.is_closed() {
             return Err(WriteError::Stopped);
         }
-        lock(&self.state).silent_since.entry(to).or_insert(runtime.now());
+        self.state.lock().silent_since.entry(to).or_insert(runtime.now());
         // This link only reports the end of the connection.
         let mut link = self.connect(to).await?;
         self.send(to, Message::ShardRequest(ShardMessage { id, body })).await?;
@@ -218,7 +219,7 @@ impl Peers {
 
     /// Passes a reply to the task that waits for it. Returns the message if it is a new request.
     pub(super) fn receive(&self, envelope: Envelope) -> Option<ShardMessage> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if envelope.identity.genesis != state.nodes.genesis() || !state.nodes.contains(envelope.from) {
             return None;
         }
@@ -239,9 +240,9 @@ impl Peers {
     async fn send(&self, to: NodeId, message: Message) -> Result<(), WriteError> {
         let incarnation =
             self.groups.inbox().disk().filter(|disk| disk.0 == MAP_GROUP).map_or(0, |disk| disk.1);
-        let identity = SenderIdentity { incarnation, genesis: lock(&self.state).nodes.genesis() };
+        let identity = SenderIdentity { incarnation, genesis: self.state.lock().nodes.genesis() };
         let mut batch = vec![Envelope { group: MAP_GROUP, from: self.groups.id(), to, identity, message }];
-        let link = lock(&self.state).links.entry(to).or_default().clone();
+        let link = self.state.lock().links.entry(to).or_default().clone();
         let mut link = link.lock().await;
         if let Some(link) = &mut *link
             && link.send(&mut batch.clone()).await.is_ok()
@@ -266,7 +267,7 @@ struct Waiting<'a> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        let reply = lock(&self.peers.state).waiting.remove(&self.key);
+        let reply = self.peers.state.lock().waiting.remove(&self.key);
         // Drop it without holding the lock, because this wakes a task.
         drop(reply);
     }

@@ -3,10 +3,11 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{self, Read},
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -147,7 +148,7 @@ impl Export {
     /// Returns the snapshot and its checksum. The first call blocks while it writes the snapshot.
     pub(crate) fn bytes(&self) -> Result<(Bytes, u32), String> {
         let write = || {
-            let view = self.view.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let view = self.view.lock().take();
             let bytes = to_bytes(view.ok_or("the state machine has panicked while it wrote a snapshot")?);
             let bytes = bytes.map_err(|error| format!("cannot write the snapshot of a shard: {error}"))?;
             let checksum = checksum(&bytes);

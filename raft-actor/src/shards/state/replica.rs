@@ -1,11 +1,8 @@
 //! The handles to this node's replicas of the data groups.
 
-use std::{
-    any::Any,
-    collections::BTreeMap,
-    ops::Deref,
-    sync::{Arc, Mutex},
-};
+use std::{any::Any, collections::BTreeMap, ops::Deref, sync::Arc};
+
+use parking_lot::Mutex;
 
 use super::{
     application::Application,
@@ -16,10 +13,7 @@ use crate::{
     error::ReadError,
     node::{AnyNode, Consistency, Node, Untyped},
     sessions::SessionCommand,
-    shards::{
-        lock,
-        requests::{Input, Outcome, Reply, unreachable, write_error},
-    },
+    shards::requests::{Input, Outcome, Reply, unreachable, write_error},
     state_machine::Page,
     types::{GroupId, LogIndex, Role, ShardId, Term},
 };
@@ -123,26 +117,26 @@ struct Running {
 
 impl LocalReplicas {
     pub(crate) fn get(&self, group: GroupId) -> Option<Replica> {
-        lock(&self.0).replicas.get(&group).cloned()
+        self.0.lock().replicas.get(&group).cloned()
     }
 
     pub(crate) fn all(&self) -> BTreeMap<GroupId, Replica> {
-        lock(&self.0).replicas.clone()
+        self.0.lock().replicas.clone()
     }
 
     pub(crate) fn count(&self) -> usize {
-        lock(&self.0).replicas.len()
+        self.0.lock().replicas.len()
     }
 
     pub(crate) fn insert(&self, group: GroupId, replica: Replica) {
         // Under this lock, the replica can't miss a new version.
-        let mut running = lock(&self.0);
+        let mut running = self.0.lock();
         replica.set_cluster_version(running.decided_version);
         running.replicas.insert(group, replica);
     }
 
     pub(crate) fn remove(&self, group: GroupId) {
-        lock(&self.0).replicas.remove(&group);
+        self.0.lock().replicas.remove(&group);
     }
 
     pub(crate) async fn leads(&self, group: GroupId) -> bool {
@@ -151,12 +145,12 @@ impl LocalReplicas {
     }
 
     pub(crate) fn decided_version(&self) -> u32 {
-        lock(&self.0).decided_version.max(1)
+        self.0.lock().decided_version.max(1)
     }
 
     /// Lets the data groups on this node use a version.
     pub(crate) fn decide(&self, version: u32) {
-        let mut running = lock(&self.0);
+        let mut running = self.0.lock();
         if version > running.decided_version.max(1) {
             running.decided_version = version;
             running.replicas.values().for_each(|replica| replica.set_cluster_version(version));

@@ -9,9 +9,9 @@ use std::{
     borrow::Borrow,
     collections::BTreeMap,
     io::{self, Read, Write},
-    sync::{Mutex, PoisonError},
 };
 
+use parking_lot::Mutex;
 use serde::{
     Serialize,
     de::{DeserializeOwned, Error as _},
@@ -113,7 +113,7 @@ fn encode_pieces(id: TypeId, state: Value<'_>) -> io::Result<(Vec<Vec<u8>>, bool
         Ok(())
     });
     let has_somes = somes.map_err(invalid)? > 0;
-    *HAS_SOMES.lock().unwrap_or_else(PoisonError::into_inner).entry(id).or_default() |= has_somes;
+    *HAS_SOMES.lock().entry(id).or_default() |= has_somes;
     last.shrink_to_fit();
     pieces.push(last);
     Ok((pieces, has_somes))
@@ -213,7 +213,7 @@ fn check_with(
     if OwnCheck::take().is_some_and(OwnCheck::has_passed) {
         return Ok(io::copy(reader, &mut io::sink()).map(drop)?);
     }
-    let streams = HAS_SOMES.lock().unwrap_or_else(PoisonError::into_inner).get(&id) == Some(&false);
+    let streams = HAS_SOMES.lock().get(&id) == Some(&false);
     let (limit, mut bytes) = (if streams { SMALL_BYTES as u64 } else { u64::MAX }, Vec::new());
     if reader.take(limit).read_to_end(&mut bytes)? as u64 == limit {
         return in_one_pass(&mut bytes.as_slice().chain(reader));

@@ -11,12 +11,13 @@ use std::{
     collections::BTreeMap,
     fmt::Write,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use super::{
@@ -195,7 +196,7 @@ impl<P: Process> Engine<P> {
     }
 
     pub(super) fn machines(&self) -> MutexGuard<'_, Vec<Machine<P>>> {
-        self.machines.lock().unwrap_or_else(PoisonError::into_inner)
+        self.machines.lock()
     }
 
     pub(super) fn on_machine<T>(&self, index: usize, act: impl FnOnce(&mut Machine<P>) -> T) -> T {

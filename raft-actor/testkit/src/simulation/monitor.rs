@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     future::{Future, poll_fn},
     pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Poll, Waker},
     time::Duration,
 };
@@ -19,6 +19,7 @@ use crate::invariants::{
     FLUSHED_IS_KEPT, Held, HeldLog, Invariants, Kept, NodeView, STATE_MACHINE_SAFETY, Violation, ensure,
     lost_behind_fence,
 };
+use parking_lot::Mutex;
 use raft_actor::{
     core::{Effect, Input, Raft},
     entry::{Entry, LogState, LogWrite, Payload},
@@ -125,17 +126,9 @@ impl HeldLog for NodeState {
 }
 
 impl Monitor {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn verdict(&self) -> MutexGuard<'_, Verdict> {
-        self.verdict.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the monitor of one group of a sharded cluster.
     pub(super) fn of_group(&self, group: GroupId) -> Arc<Monitor> {
-        let State { groups, builds, .. } = &mut *self.lock();
+        let State { groups, builds, .. } = &mut *self.state.lock();
         let new = || {
             let state = Mutex::new(State { builds: builds.clone(), ..State::default() });
             Arc::new(Monitor { state, group: Some(group), verdict: self.verdict.clone() })
@@ -145,14 +138,14 @@ impl Monitor {
 
     /// Records that a node starts with a build for this version.
     pub(super) fn build_started(&self, node: NodeId, version: u32) {
-        let state = self.lock();
-        let mut builds = state.builds.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.lock();
+        let mut builds = state.builds.lock();
         builds.entry(node).and_modify(|newest| *newest = version.max(*newest)).or_insert(version);
     }
 
     /// Records that a sharded cluster has ended. Keeps the counts and the hashes of its groups.
     pub(super) fn end_groups(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         for group in std::mem::take(&mut state.groups).into_values() {
             state.coverage.add(&group.coverage());
             state.add_to_hash(group.hash());
@@ -167,7 +160,7 @@ impl Monitor {
         let mut run = pin!(run);
         poll_fn(|task| {
             {
-                let mut verdict = self.verdict();
+                let mut verdict = self.verdict.lock();
                 if let Some(violation) = verdict.violation.take() {
                     return Poll::Ready(Err(violation));
                 }
@@ -189,7 +182,7 @@ impl Monitor {
             violation.what = format!("in group {group}, {}", violation.what);
         }
         let waiting = {
-            let mut verdict = self.verdict();
+            let mut verdict = self.verdict.lock();
             verdict.violation.get_or_insert(violation);
             verdict.waiting.take()
         };
@@ -197,11 +190,11 @@ impl Monitor {
     }
 
     pub(super) fn note(&self, name: &'static str) {
-        self.lock().coverage.note(name, 1);
+        self.state.lock().coverage.note(name, 1);
     }
 
     pub(super) fn coverage(&self) -> Coverage {
-        let state = self.lock();
+        let state = self.state.lock();
         let mut coverage = state.coverage.clone();
         coverage.note(coverage::COMMITTED, state.invariants.committed().len() as u64);
         coverage
@@ -209,40 +202,40 @@ impl Monitor {
 
     /// Records that a fault has selected this node.
     pub(super) fn selected(&self, target: Target, node: Option<NodeId>) {
-        self.lock().selections.extend(node.map(|node| (target, node)));
+        self.state.lock().selections.extend(node.map(|node| (target, node)));
     }
 
     pub(super) fn selections(&self) -> Selections {
-        self.lock().selections.clone()
+        self.state.lock().selections.clone()
     }
 
     pub(super) fn hash(&self) -> u64 {
-        self.lock().hash
+        self.state.lock().hash
     }
 
     pub(super) fn add_to_hash(&self, value: u64) {
-        self.lock().add_to_hash(value);
+        self.state.lock().add_to_hash(value);
     }
 
     /// Returns the highest index that any node knows to be committed.
     pub(super) fn committed(&self) -> LogIndex {
-        LogIndex(self.lock().invariants.committed().len() as u64)
+        LogIndex(self.state.lock().invariants.committed().len() as u64)
     }
 
     /// Returns all committed entries, in order.
     pub(super) fn committed_entries(&self) -> Vec<Entry> {
-        let state = self.lock();
+        let state = self.state.lock();
         let committed = state.invariants.committed().iter();
         committed.filter_map(|(id, _)| state.invariants.known(*id).cloned()).collect()
     }
 
     pub(super) fn entry(&self, id: LogId) -> Option<Entry> {
-        self.lock().invariants.known(id).cloned()
+        self.state.lock().invariants.known(id).cloned()
     }
 
     /// Forgets a node that has lost its disk and comes back as a new node with the same id.
     pub(super) fn forget(&self, id: NodeId) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let former = state.nodes.remove(&id).filter(|_| self.group.is_some());
         state.former_nodes.extend(former.map(|former| (id, former)));
         state.invariants.forget(id);
@@ -251,7 +244,7 @@ impl Monitor {
 
     /// Forgets a node that has lost its disk, and stays a member.
     pub(super) fn disk_was_lost(&self, id: NodeId) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let former = state.nodes.remove(&id);
         state.former_nodes.extend(former.map(|former| (id, former)));
         drop(state);
@@ -261,7 +254,7 @@ impl Monitor {
     /// Records that a lost disk returns.
     pub(super) fn disk_returns(&self, id: NodeId) {
         self.disk_was_lost(id);
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.nodes.entry(id).or_default().is_replaced = true;
         state.groups.values().for_each(|group| group.disk_returns(id));
     }
@@ -269,12 +262,12 @@ impl Monitor {
     /// Records that an old copy replaces a node's disk.
     pub(super) fn disk_was_replaced(&self, id: NodeId) {
         self.forget(id);
-        self.lock().nodes.entry(id).or_default().is_replaced = true;
+        self.state.lock().nodes.entry(id).or_default().is_replaced = true;
     }
 
     /// Records that a fault has damaged or hidden files of a node.
     pub(super) fn files_were_damaged(&self, id: NodeId) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let known = state.nodes.entry(id).or_default();
         (known.may_lack_snapshot, known.is_damaged) = (true, true);
         state.groups.values().for_each(|group| group.files_were_damaged(id));
@@ -282,18 +275,18 @@ impl Monitor {
 
     /// Records that a fault removes the state of a node.
     pub(super) fn state_was_lost(&self, id: NodeId) {
-        self.lock().nodes.entry(id).or_default().lacks_state = true;
+        self.state.lock().nodes.entry(id).or_default().lacks_state = true;
     }
 
     /// Returns whether the node waits for a snapshot, because it has lost its state.
     pub(super) fn lacks_state(&self, id: NodeId) -> bool {
-        self.lock().nodes.get(&id).is_some_and(|node| node.lacks_state)
+        self.state.lock().nodes.get(&id).is_some_and(|node| node.lacks_state)
     }
 
     /// Records that a node restores a state that contains the entries up to `applied`. Checks that its build
     /// can apply the version of that state.
     pub(super) fn restoring(&self, node: NodeId, applied: LogIndex, build: u32) {
-        let version = self.lock().version_after(applied);
+        let version = self.state.lock().version_after(applied);
         self.report(ensure(version <= build, VERSIONS, || {
             format!("node {node} has a build for version {build}, but restores a state of version {version}")
         }));
@@ -308,7 +301,7 @@ impl Monitor {
         describe: impl FnOnce(Option<&Payload>) -> String,
     ) {
         let outcome = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             let first = *state.outputs.entry(id.index).or_insert(digest);
             ensure(first == digest, STATE_MACHINE_SAFETY, || {
                 let result = describe(state.invariants.known(id).map(|entry| &entry.payload));
@@ -333,7 +326,7 @@ impl Monitor {
             Some(Err(error)) => return self.fail(SAME_STATE, format!("node {node} has no digest: {error}")),
         };
         let key = (index, machine.version(), value.schema);
-        let (hash, first) = *self.lock().digests.entry(key).or_insert((value.hash, node));
+        let (hash, first) = *self.state.lock().digests.entry(key).or_insert((value.hash, node));
         self.report(ensure(hash == value.hash, SAME_STATE, || {
             let other = if first == node {
                 "its own before a restart".to_owned()
@@ -349,13 +342,13 @@ impl Monitor {
 
     /// Records that a fault changes the clock of a node.
     pub(super) fn clock_changed(&self) {
-        self.lock().clocks_differ = true;
+        self.state.lock().clocks_differ = true;
     }
 
     /// Records that a deadline has passed on a node, at the entry `at`. Checks that this is the same entry on
     /// all nodes, and that it was not written too early.
     pub(super) fn deadline_passed(&self, node: NodeId, set_at: LogIndex, due: ClusterTime, at: LogIndex) {
-        let outcome = self.lock().deadline_passed(node, set_at, due, at);
+        let outcome = self.state.lock().deadline_passed(node, set_at, due, at);
         self.report(outcome);
     }
 
@@ -363,7 +356,7 @@ impl Monitor {
     /// writes.
     pub(super) fn log_recovered(&self, node: NodeId, found: &LogState) {
         let outcome = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             let known = state.nodes.entry(node).or_default();
             let held = Kept::of(found);
             let is_replaced = std::mem::take(&mut known.is_replaced);
@@ -383,7 +376,7 @@ impl Monitor {
 
     /// Records that a node's log storage receives these writes.
     pub(super) fn write_began(&self, node: NodeId, writes: &[LogWrite]) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let known = state.nodes.entry(node).or_default();
         let lowest = writes.iter().filter_map(|write| write.truncate_from).min();
         known.truncating = known.truncating.into_iter().chain(lowest).min();
@@ -392,7 +385,7 @@ impl Monitor {
 
     /// Records that a node's log storage has acknowledged these writes.
     pub(super) fn write_acknowledged(&self, node: NodeId, writes: &[LogWrite]) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let known = state.nodes.entry(node).or_default();
         for write in writes {
             known.disk.write(write);
@@ -404,7 +397,7 @@ impl Monitor {
     /// Records that a node's log storage begins a purge, and checks that a snapshot covers it.
     pub(super) fn purge_began(&self, node: NodeId, through: LogId) {
         let outcome = {
-            let State { nodes, invariants, .. } = &mut *self.lock();
+            let State { nodes, invariants, .. } = &mut *self.state.lock();
             let known = nodes.entry(node).or_default();
             known.purging = known.purging.max(through.index);
             invariants.purged(node, through, known.snapshot)
@@ -414,12 +407,12 @@ impl Monitor {
 
     /// Records that a node's log storage has completed a purge.
     pub(super) fn purge_acknowledged(&self, node: NodeId, through: LogId) {
-        self.lock().nodes.entry(node).or_default().disk.purge(through);
+        self.state.lock().nodes.entry(node).or_default().disk.purge(through);
     }
 
     /// Records that a snapshot is durable.
     pub(super) fn snapshot_stored(&self, node: NodeId, last: LogId) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let known = state.nodes.entry(node).or_default();
         known.may_lack_snapshot &= last.index <= known.snapshot.index;
         known.snapshot = std::cmp::max_by_key(known.snapshot, last, |id| id.index);
@@ -428,6 +421,7 @@ impl Monitor {
     /// Checks that the recovered snapshot is at least as new as the last durable one.
     pub(super) fn snapshot_recovered(&self, node: NodeId, last: Option<LogId>) {
         let kept = self
+            .state
             .lock()
             .nodes
             .get(&node)
@@ -530,7 +524,7 @@ impl State {
             return Ok(());
         }
         self.version = version;
-        let builds = self.builds.lock().unwrap_or_else(PoisonError::into_inner);
+        let builds = self.builds.lock();
         let could_apply = |id: &NodeId| builds.get(id) >= Some(&version);
         let old = membership.nodes().find(|id| !membership.is_witness(*id) && !could_apply(id));
         ensure(old.is_none(), VERSIONS, || {
@@ -692,12 +686,12 @@ pub(super) struct CoreObserver(pub(super) Arc<Monitor>);
 
 impl Observer for CoreObserver {
     fn started(&self, _now: Time, raft: &Raft) {
-        let outcome = self.0.lock().start(raft);
+        let outcome = self.0.state.lock().start(raft);
         self.0.report(outcome);
     }
 
     fn stepped(&self, step: Step<'_>) {
-        let outcome = self.0.lock().step(step);
+        let outcome = self.0.state.lock().step(step);
         self.0.report(outcome);
     }
 }

@@ -6,7 +6,7 @@ use std::{
     collections::BTreeMap,
     io,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -14,6 +14,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::{coverage, monitor::Monitor};
 use crate::memory::{MemoryLog, MemorySnapshots};
@@ -168,19 +169,13 @@ impl MemoryDisk {
 
     /// Sets the incarnation of new logs on this disk. See [`MemoryLog::with_incarnation`].
     pub fn with_incarnation(self, incarnation: u64) -> MemoryDisk {
-        self.content().incarnation = incarnation;
+        self.0.lock().incarnation = incarnation;
         self
-    }
-
-    fn content(&self) -> MutexGuard<'_, Content> {
-        // Only code of this file runs while the lock is held, so the content is consistent even if the lock
-        // is poisoned.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns an error if the disk has a fault.
     fn check(&self) -> Result<(), StorageError> {
-        let mut content = self.content();
+        let mut content = self.0.lock();
         let once = std::mem::take(&mut content.fails_once).then_some(io::ErrorKind::Other);
         match content.failing.or(once) {
             None => Ok(()),
@@ -194,14 +189,14 @@ impl MemoryDisk {
 
 impl Disk for MemoryDisk {
     fn open(&self, node: NodeId, runtime: &SharedRuntime) -> Result<Storages, StorageError> {
-        let new = (MemoryLog::new().with_incarnation(self.content().incarnation), MemorySnapshots::new());
-        let (log, snapshots) = self.content().nodes.entry(node).or_insert(new).clone();
+        let new = (MemoryLog::new().with_incarnation(self.0.lock().incarnation), MemorySnapshots::new());
+        let (log, snapshots) = self.0.lock().nodes.entry(node).or_insert(new).clone();
         let log = GradualLog { log, disk: self.clone(), runtime: runtime.clone(), failed: None };
         Ok(Storages { log: Box::new(log), snapshots: Box::new(snapshots) })
     }
 
     fn copy(&self) -> Option<Arc<dyn Disk>> {
-        let nodes = &self.content().nodes;
+        let nodes = &self.0.lock().nodes;
         let nodes = nodes.iter().map(|(node, (log, snapshots))| (*node, (log.copy(), snapshots.copy())));
         let content = Content { nodes: nodes.collect(), ..Content::default() };
         Some(Arc::new(MemoryDisk(Arc::new(Mutex::new(content)))))
@@ -211,7 +206,7 @@ impl Disk for MemoryDisk {
     fn cut_power(&self, _chance: u64) {}
 
     fn inject(&self, fault: DiskFault, _chance: u64) -> bool {
-        let mut content = self.content();
+        let mut content = self.0.lock();
         match fault {
             DiskFault::Failing => content.failing = Some(io::ErrorKind::Other),
             DiskFault::Full => content.failing = Some(io::ErrorKind::StorageFull),
@@ -223,7 +218,7 @@ impl Disk for MemoryDisk {
     }
 
     fn end_faults(&self) {
-        let mut content = self.content();
+        let mut content = self.0.lock();
         (content.failing, content.fails_once, content.is_full) = (None, false, false);
     }
 }
@@ -262,7 +257,7 @@ impl LogStorage for GradualLog {
             writes.iter().filter(|write| !write.entries.is_empty() || write.truncate_from.is_some());
         let entries = entries.map(|write| LogWrite { hard_state: None, ..write.clone() });
         let parts: Vec<LogWrite> = hard_state.into_iter().chain(entries).collect();
-        let is_full = self.disk.content().is_full && writes.iter().any(|write| !write.entries.is_empty());
+        let is_full = self.disk.0.lock().is_full && writes.iter().any(|write| !write.entries.is_empty());
         for (number, part) in parts.iter().enumerate() {
             if is_full && part.hard_state.is_none() {
                 return Err(StorageError::no_space("write", "memory", io::ErrorKind::StorageFull.into()));
@@ -325,7 +320,7 @@ impl DiskSpeed {
     }
 
     fn with<T>(&self, act: impl FnOnce(&mut Delays) -> T) -> T {
-        act(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        act(&mut self.0.lock())
     }
 
     pub(super) fn slow(&self, extra: Duration) {

@@ -11,13 +11,14 @@ pub(crate) mod time;
 use std::{
     marker::PhantomData,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
     thread,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use self::{
@@ -158,13 +159,13 @@ fn reader<M: Send + 'static>(
     let (seen, mailbox) = (exit.clone(), address.clone());
     start(runtime, "reader", place, address, actor, move |how| {
         assert!(mailbox.is_closed(), "the mailbox must be closed before the end is reported");
-        *seen.lock().unwrap_or_else(PoisonError::into_inner) = Some(how);
+        *seen.lock() = Some(how);
     });
     exit
 }
 
 fn read(exit: &Mutex<Option<Exit>>) -> Option<Exit> {
-    exit.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    exit.lock().clone()
 }
 
 /// Checks that a panic stops only the actor that caused it. The mailbox closes, pending replies are dropped,

@@ -5,7 +5,7 @@
 
 use std::{
     future::poll_fn,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll, Waker},
     time::Duration,
 };
@@ -13,6 +13,7 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, future::Shared, stream::FuturesUnordered};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::{
@@ -86,7 +87,7 @@ impl Collector {
 
     /// Returns the number of envelopes that have arrived and were not taken yet.
     pub fn len(&self) -> usize {
-        self.lock().envelopes.len()
+        self.0.lock().envelopes.len()
     }
 
     /// Returns true if no envelopes are waiting.
@@ -97,7 +98,7 @@ impl Collector {
     /// Waits for at least `count` envelopes, and takes all that have arrived.
     pub async fn take(&self, count: usize) -> Vec<Envelope> {
         poll_fn(|context| {
-            let mut collected = self.lock();
+            let mut collected = self.0.lock();
             if collected.envelopes.len() >= count {
                 return Poll::Ready(std::mem::take(&mut collected.envelopes));
             }
@@ -106,16 +107,12 @@ impl Collector {
         })
         .await
     }
-
-    fn lock(&self) -> MutexGuard<'_, Collected> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Inbox for Collector {
     fn deliver(&self, batch: Vec<Envelope>) {
         let reader = {
-            let mut collected = self.lock();
+            let mut collected = self.0.lock();
             collected.envelopes.extend(batch);
             collected.reader.take()
         };
@@ -578,7 +575,7 @@ impl Inbox for FullInbox {
     }
 
     async fn evidence(&self) -> Evidence {
-        self.evidence.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.evidence.lock().clone()
     }
 
     fn disk(&self) -> Option<(GroupId, u64)> {
@@ -603,7 +600,7 @@ async fn the_inbox_is_forwarded(
         link = again.expect("`PeerLink::address` returns an address of the peer");
     }
     for sample in [samples::evidence(), Evidence::default()] {
-        *inbox.evidence.lock().unwrap_or_else(PoisonError::into_inner) = sample.clone();
+        *inbox.evidence.lock() = sample.clone();
         let found =
             within(fixture, TIMEOUT, lacking.defaults.watch(|| transport.evidence(to, &address))).await;
         let name = Method::Evidence.name();

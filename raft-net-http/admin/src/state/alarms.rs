@@ -1,13 +1,10 @@
 //! Collects the problems of this process that Raft can't see.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use actix_web::rt::task::spawn_blocking;
 use futures_util::future::{LocalBoxFuture, join_all};
+use parking_lot::Mutex;
 use raft_actor::{internal::ProblemKind, status::Alarm};
 use raft_net_http::internal::{ResourceLevels, Resources};
 use tokio::time::timeout;
@@ -29,7 +26,7 @@ impl Alarms {
     }
 
     pub(crate) fn add(&self, check: Check) {
-        self.checks.lock().unwrap_or_else(PoisonError::into_inner).push(check);
+        self.checks.lock().push(check);
     }
 
     /// Returns `None` if the file system does not respond.
@@ -50,7 +47,7 @@ impl Alarms {
             );
             vec![ProblemKind::CheckTimedOut.alarm(message)]
         };
-        let checks = self.checks.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let checks = self.checks.lock().clone();
         let checks = join_all(checks.iter().map(|check| timeout(CHECK_TIMEOUT, check())));
         let (levels, results) = tokio::join!(self.levels(), checks);
         let (mut alarms, notices) = match levels {

@@ -1,11 +1,9 @@
 //! Keeps the last events of this node, so that the dashboard can show what has happened before it was opened.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use actix_web::rt;
+use parking_lot::Mutex;
 use raft_actor::node::AnyNode;
 use raft_actor_protocol::{events::ChangeEvent, internal::story::Record};
 use tokio::time::sleep;
@@ -35,7 +33,7 @@ struct State {
 impl History {
     /// Starts to record the events of a node, until the node stops. Until then, further calls do nothing.
     pub(crate) fn record(self: &Arc<Self>, node: Arc<dyn AnyNode>) {
-        if std::mem::replace(&mut self.lock().is_recording, true) {
+        if std::mem::replace(&mut self.0.lock().is_recording, true) {
             return;
         }
         let history = self.clone();
@@ -45,16 +43,16 @@ impl History {
             while let Some(event) = events.next().await {
                 let (sequence, time) = (event.sequence, clock.unix(event.time));
                 history.push(ChangeEvent { sequence, time, node: event.node, change: event.change });
-                history.lock().last = Some((sequence, clock));
+                history.0.lock().last = Some((sequence, clock));
             }
             // The program can start the group again.
-            let mut state = history.lock();
+            let mut state = history.0.lock();
             (state.is_recording, state.last) = (false, None);
         });
     }
 
     pub(super) fn push(&self, event: ChangeEvent) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let time: u64 = event.time.saturating_add_signed(-state.began.step());
         state.record.add(ChangeEvent { time, ..event });
     }
@@ -63,7 +61,7 @@ impl History {
     /// has the same time in the history and in every stream that continues it.
     pub(crate) async fn catch_up(&self, sequence: u64) -> Option<Clock> {
         loop {
-            match *self.lock() {
+            match *self.0.lock() {
                 State { last: Some((last, clock)), .. } if last >= sequence => return Some(clock),
                 State { is_recording: false, .. } => return None,
                 _ => {}
@@ -74,15 +72,10 @@ impl History {
 
     /// Returns the events, from the earliest to the latest.
     pub(crate) fn events(&self) -> Vec<ChangeEvent> {
-        let state = self.lock();
+        let state = self.0.lock();
         let step: i64 = state.began.step();
         let corrected =
             |event: ChangeEvent| ChangeEvent { time: event.time.saturating_add_signed(step), ..event };
         state.record.events().cloned().map(corrected).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // No other code runs under this lock, so the data is valid even if the lock is poisoned.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

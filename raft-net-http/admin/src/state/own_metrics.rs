@@ -1,13 +1,9 @@
 //! The metrics of the application.
 
-use std::{
-    fmt,
-    panic::AssertUnwindSafe,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{fmt, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use futures_util::future::{FutureExt, LocalBoxFuture, join_all};
+use parking_lot::Mutex;
 use prometheus_client::{encoding::prometheus_text, registry::Registry};
 use tokio::time::timeout;
 
@@ -21,11 +17,11 @@ pub(crate) struct OwnMetrics(Mutex<Vec<Source>>);
 
 impl OwnMetrics {
     pub(crate) fn add(&self, source: Source) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(source);
+        self.0.lock().push(source);
     }
 
     pub(crate) async fn append_to(&self, text: &mut String) -> fmt::Result {
-        let sources = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let sources = self.0.lock().clone();
         let guarded = sources.iter().map(|read| AssertUnwindSafe(async move { read().await }).catch_unwind());
         let registries = join_all(guarded.map(|read| timeout(READ_TIMEOUT, read))).await;
         registries.iter().flatten().flatten().try_for_each(|registry| prometheus_text::encode(text, registry))

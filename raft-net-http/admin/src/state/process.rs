@@ -2,11 +2,12 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
 use actix_web::rt;
+use parking_lot::Mutex;
 use raft_actor::{
     Config, FRAMEWORK_VERSION,
     events::EventKind,
@@ -203,8 +204,7 @@ impl Process {
     }
 
     fn history(&self, group: GroupId) -> Arc<History> {
-        // No other code runs under this lock, so the data is valid even if the lock is poisoned.
-        self.histories.lock().unwrap_or_else(PoisonError::into_inner).entry(group).or_default().clone()
+        self.histories.lock().entry(group).or_default().clone()
     }
 
     /// Starts to record the events of all present and future groups. Only the first call has an effect.
@@ -213,11 +213,7 @@ impl Process {
         let record = async move {
             loop {
                 let nodes = process.nodes.all();
-                process
-                    .histories
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .retain(|group, _| nodes.contains_key(group));
+                process.histories.lock().retain(|group, _| nodes.contains_key(group));
                 for (group, node) in nodes.into_iter().filter(|(_, node)| !node.has_stopped()) {
                     process.history(group).record(node);
                 }

@@ -2,10 +2,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, Once, PoisonError},
+    sync::{Arc, Once},
 };
 
 use actix_web::web::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use raft_actor::{GroupId, NodeId};
 use raft_net_http::Endpoint;
 use tokio::{sync::Semaphore, time::Instant};
@@ -43,19 +44,19 @@ pub(crate) struct LastBackup {
 impl LastBackup {
     /// Returns the application's error since the last backup began.
     pub(crate) fn error(&self) -> MutexGuard<'_, Option<String>> {
-        self.error.lock().unwrap_or_else(PoisonError::into_inner)
+        self.error.lock()
     }
 
     /// Returns the members that the last stale backup of shards has skipped.
     pub(crate) fn skipped(&self) -> MutexGuard<'_, BTreeMap<GroupId, BTreeSet<NodeId>>> {
-        self.skipped.lock().unwrap_or_else(PoisonError::into_inner)
+        self.skipped.lock()
     }
 
     pub(crate) fn set_to_now(&self) {
-        *self.sent.lock().unwrap_or_else(PoisonError::into_inner) = Some(clock::Moment::now());
+        *self.sent.lock() = Some(clock::Moment::now());
     }
 
     pub(crate) fn seconds(&self) -> Option<u64> {
-        self.sent.lock().unwrap_or_else(PoisonError::into_inner).map(|sent| sent.unix() / 1000)
+        self.sent.lock().map(|sent| sent.unix() / 1000)
     }
 }

@@ -1,9 +1,8 @@
 //! Remembers that an address has failed, so that the other calls of the client need not find that out again.
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 const AVOID_FOR: Duration = Duration::from_secs(10);
 
@@ -22,7 +21,7 @@ pub(super) struct Avoidance(Mutex<Option<(Cause, Instant)>>);
 
 impl Avoidance {
     pub(super) fn begin(&self, cause: Cause) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let holds_writes = state.is_some_and(|(it, since)| it == Cause::HoldsWrites && is_recent(since));
         if cause == Cause::HoldsWrites || !holds_writes {
             *state = Some((cause, Instant::now()));
@@ -30,19 +29,15 @@ impl Avoidance {
     }
 
     pub(super) fn note_response(&self) {
-        self.lock().take_if(|(cause, since)| *cause == Cause::Silent || !is_recent(*since));
+        self.0.lock().take_if(|(cause, since)| *cause == Cause::Silent || !is_recent(*since));
     }
 
     pub(super) fn note_write(&self) {
-        *self.lock() = None;
+        *self.0.lock() = None;
     }
 
     pub(super) fn is_active(&self) -> bool {
-        self.lock().is_some_and(|(_, since)| is_recent(since))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<(Cause, Instant)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().is_some_and(|(_, since)| is_recent(since))
     }
 }
 

@@ -3,13 +3,14 @@
 use std::{
     collections::{HashMap, VecDeque, hash_map::Entry},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use raft_actor::Encoding;
 use raft_actor_protocol::internal::batch::{ItemHead, write_frame};
 use tokio::{
@@ -111,7 +112,7 @@ impl Batcher {
         }
         let Ok(runtime) = Handle::try_current() else { return Err(body) };
         let (sender, delivery) = oneshot::channel();
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.last_refused.is_some_and(|refused| refused.elapsed() >= PROBE_INTERVAL) {
             state.last_refused = Some(Instant::now());
             runtime.spawn(self.clone().probe(node.for_shard(None), encoding));
@@ -137,27 +138,23 @@ impl Batcher {
         if self.support.is_announced().await == Some(true)
             && timeout(PROBE_INTERVAL, accepts_batches(&node, self.path, encoding)).await == Ok(true)
         {
-            self.lock().last_refused = None;
+            self.state.lock().last_refused = None;
         }
     }
 
     async fn send(self: Arc<Self>, node: Arc<RemoteNode>, batch: Batch, sent: Instant, in_flight: Counted) {
         let bytes = batch.body.len();
         let refused = |refusal| {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             match refusal {
                 Refusal::TooLarge => state.batch_bytes = state.batch_bytes.min(bytes / 2),
                 Refusal::Other => state.last_refused = Some(Instant::now()),
             }
         };
-        batch.send(&node, self.path, || self.lock().unanswered.retain(|it| *it > sent), refused).await;
+        batch.send(&node, self.path, || self.state.lock().unanswered.retain(|it| *it > sent), refused).await;
         drop(in_flight);
-        self.lock().last_sent.take_if(|last| *last == sent);
+        self.state.lock().last_sent.take_if(|last| *last == sent);
         self.batch_ended.notify_waiters();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -178,7 +175,7 @@ impl Flush {
         let bytes: usize = queue.iter().map(|it| HEAD_BYTES + it.caller.request.len()).sum();
         let mut queue = queue.into_iter().filter(|it| !it.caller.sender.is_closed()).peekable();
         let batcher = &self.batcher;
-        let batch_bytes = batcher.lock().batch_bytes;
+        let batch_bytes = batcher.state.lock().batch_bytes;
         while queue.peek().is_some() {
             let mut batch =
                 Batch { encoding, body: Vec::with_capacity(bytes.min(batch_bytes)), callers: Vec::new() };
@@ -189,8 +186,8 @@ impl Flush {
                     break;
                 }
             }
-            let sent = *batcher.lock().last_sent.insert(Instant::now());
-            batcher.lock().unanswered.push_back(sent);
+            let sent = *batcher.state.lock().last_sent.insert(Instant::now());
+            batcher.state.lock().unanswered.push_back(sent);
             tokio::spawn(batcher.clone().send(node.clone(), batch, sent, Counted::new(&batcher.batches)));
         }
     }
@@ -204,7 +201,7 @@ impl Flush {
                 return is_announced;
             }
             count *= 2;
-            let newest = match self.batcher.lock().queues.get_mut(&Handle::current().id()) {
+            let newest = match self.batcher.state.lock().queues.get_mut(&Handle::current().id()) {
                 Some(queue) if queue.len() > count => queue.split_off(queue.len() - count),
                 _ => return false,
             };
@@ -216,7 +213,7 @@ impl Flush {
         let Batcher { items_max, batches, batch_ended, .. } = &*self.batcher;
         self.let_callers_run().await;
         let batch_ended = batch_ended.notified();
-        let time_left = self.batcher.lock().time_left(Instant::now());
+        let time_left = self.batcher.state.lock().time_left(Instant::now());
         let wanted = (batches.load(Relaxed) * ITEMS_PER_OPEN_BATCH).min(*items_max);
         if self.queued() < wanted && !time_left.is_zero() {
             let _ = timeout(time_left, batch_ended).await;
@@ -238,11 +235,11 @@ impl Flush {
     }
 
     fn queued(&self) -> usize {
-        self.runtime.and_then(|id| self.batcher.lock().queues.get(&id).map(Vec::len)).unwrap_or(0)
+        self.runtime.and_then(|id| self.batcher.state.lock().queues.get(&id).map(Vec::len)).unwrap_or(0)
     }
 
     fn take(&mut self) -> Vec<Queued> {
-        self.runtime.take().and_then(|id| self.batcher.lock().queues.remove(&id)).unwrap_or_default()
+        self.runtime.take().and_then(|id| self.batcher.state.lock().queues.remove(&id)).unwrap_or_default()
     }
 }
 
@@ -275,7 +272,7 @@ mod tests {
     #[test]
     fn a_node_that_is_a_second_late_gets_dozens_of_batches_instead_of_a_thousand() {
         let (batcher, start) = (Batcher::new("/", 1), Instant::now());
-        let mut state = batcher.lock();
+        let mut state = batcher.state.lock();
         for now in (0..1000).map(|it| start + INTERVAL * it) {
             if state.time_left(now).is_zero() {
                 state.last_sent = Some(now);

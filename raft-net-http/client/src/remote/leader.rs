@@ -10,7 +10,7 @@ use std::{
     collections::BTreeMap,
     future::poll_fn,
     pin::{Pin, pin},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
     task::Poll,
     time::Duration,
 };
@@ -18,6 +18,7 @@ use std::{
 use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
 use hyper::Request;
+use parking_lot::Mutex;
 use raft_actor::{Encoding, ShardId};
 use tokio::{
     sync::watch,
@@ -119,7 +120,7 @@ impl LeaderSearch {
     }
 
     pub(super) fn route(&self) -> Option<usize> {
-        self.lock().route
+        self.state.lock().route
     }
 
     /// Returns the position of the leader if the node at `position` is silent.
@@ -129,7 +130,7 @@ impl LeaderSearch {
 
     /// Called after a write has failed at this address.
     pub(super) fn forget(&self, position: usize) {
-        self.lock().route.take_if(|leader| *leader == position);
+        self.state.lock().route.take_if(|leader| *leader == position);
         self.supervisions.iter().for_each(|it| it.set_successor(position, &[]));
     }
 
@@ -137,7 +138,7 @@ impl LeaderSearch {
     pub(super) fn follow_hint(self: &Arc<Self>) {
         let [first, _, ..] = &self.nodes[..] else { return };
         let leader = first.shared.forwarded_to.swap(0, Relaxed);
-        if leader != 0 && self.lock().begin_search(leader) {
+        if leader != 0 && self.state.lock().begin_search(leader) {
             for position in 0..self.nodes.len() {
                 let search = self.clone();
                 tokio::spawn(async move { search.probe(position).await });
@@ -194,7 +195,7 @@ impl LeaderSearch {
                     sleep(SILENCE).await;
                 }
             });
-            let round_trip = self.lock().round_trips.get(&position).copied().unwrap_or_default();
+            let round_trip = self.state.lock().round_trips.get(&position).copied().unwrap_or_default();
             if timeout(SILENCE + round_trip, &mut probes).await.is_err() {
                 let others = (0..self.nodes.len()).filter(|other| *other != position);
                 let mut polls: JoinSet<()> = others.map(|it| self.clone().poll_other(position, it)).collect();
@@ -227,7 +228,7 @@ impl LeaderSearch {
         if node.avoidance.is_active() {
             led.clear();
         }
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let round_trip = state.round_trips.entry(position).or_insert(ROUND_TRIP_MAX);
         *round_trip = sent.elapsed().min(*round_trip);
         if led == [None] {
@@ -240,7 +241,7 @@ impl LeaderSearch {
     pub(super) fn identify(self: &Arc<Self>, leader: u64) {
         let is_known = self.nodes.len() == 1 || self.nodes.iter().any(|it| it.node.load(Relaxed) == leader);
         // The leaders of all shards share one backoff.
-        if is_known || !self.lock().begin_search(0) {
+        if is_known || !self.state.lock().begin_search(0) {
             return;
         }
         for node in self.nodes.iter().map(|node| node.for_shard(None)) {
@@ -249,10 +250,6 @@ impl LeaderSearch {
                 node.call(SHARD_COUNT_PATH, node.headers(), body).await
             }));
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,7 +1,8 @@
 //! Runs the writer of the shared log as a task of a simulator, so that the same seed gives the same run.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak, mpsc::Receiver};
+use std::sync::{Arc, Weak, mpsc::Receiver};
 
+use parking_lot::Mutex;
 use raft_actor::runtime::{Affinity, SharedRuntime, timeout};
 use tokio::sync::mpsc;
 
@@ -24,13 +25,13 @@ impl SimulatedWriter {
         let (state, (wake, mut woken)) = (Arc::new(Mutex::new((writer, received))), mpsc::channel(1));
         let (weak, clock): (Weak<State>, _) = (Arc::downgrade(&state), runtime.clone());
         let task = async move {
-            while let Some(needs_mark) = weak.upgrade().map(|state| lock(&state).0.needs_mark()) {
+            while let Some(needs_mark) = weak.upgrade().map(|state| state.lock().0.needs_mark()) {
                 let is_idle = match needs_mark {
                     true => timeout(&*clock, folder.options.idle_mark_after, woken.recv()).await.is_none(),
                     false => woken.recv().await.is_none(),
                 };
                 match weak.upgrade() {
-                    Some(state) if is_idle && lock(&state).0.needs_mark() => lock(&state).0.mark(),
+                    Some(state) if is_idle && state.lock().0.needs_mark() => state.lock().0.mark(),
                     Some(state) => handle_all(&state),
                     None => return,
                 }
@@ -57,16 +58,12 @@ impl SimulatedWriter {
 impl Drop for SimulatedWriter {
     fn drop(&mut self) {
         self.run_now();
-        lock(&self.state).0.close();
+        self.state.lock().0.close();
     }
 }
 
-fn lock(state: &State) -> MutexGuard<'_, (Writer, Receiver<Message>)> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn handle_all(state: &State) {
-    let (writer, received) = &mut *lock(state);
+    let (writer, received) = &mut *state.lock();
     while let Ok(message) = received.try_recv() {
         writer.handle([message].into_iter().chain(received.try_iter()));
     }

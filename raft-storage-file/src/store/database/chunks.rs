@@ -5,9 +5,10 @@ use std::{
     fmt,
     ops::Bound,
     panic::RefUnwindSafe,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use raft_actor::{
     internal::{CHUNK_PREFIX, ChunkStore, KEY_PREFIX},
     state_machine::{RecordChange, Records},
@@ -38,7 +39,7 @@ pub(super) struct State {
 
 impl Shared {
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

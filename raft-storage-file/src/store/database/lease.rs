@@ -6,10 +6,11 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use raft_actor::ReadError;
 use redb::{ReadOnlyTable, ReadableTable};
 
@@ -52,7 +53,7 @@ pub(in crate::store) struct Commit {
 
 impl Leases {
     fn list(&self) -> MutexGuard<'_, Vec<Weak<Lease>>> {
-        let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.all.lock();
         all.retain(|lease| lease.strong_count() > 0);
         all
     }
@@ -150,7 +151,7 @@ impl Lease {
     }
 
     fn lock(&self) -> MutexGuard<'_, Result<Held, ReadError>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+        self.held.lock()
     }
 }
 

@@ -4,8 +4,10 @@ use std::{
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::disk::{Disk, DiskFile, Lock, RealDisk};
 
@@ -24,7 +26,7 @@ impl ScratchDisk {
     }
 
     fn files(&self) -> MutexGuard<'_, Files> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+        self.files.lock()
     }
 
     fn take(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {

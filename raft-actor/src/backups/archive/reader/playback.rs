@@ -4,8 +4,10 @@ use std::{
     collections::BTreeSet,
     fs::File,
     io::{self, BufReader, Read},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
+
+use parking_lot::Mutex;
 
 use super::{Archive, Heads, Loaded, Origin, vanished};
 use crate::{
@@ -66,7 +68,7 @@ impl Archive {
             let heads: Heads = self.heads(first, last).await?;
             let problem: String = match self.restore(&origin, &heads, check, shared.clone()).await? {
                 Ok(cluster) => {
-                    let replayer = shared.lock().unwrap_or_else(PoisonError::into_inner).take();
+                    let replayer = shared.lock().take();
                     let mut replayer: Replayer = replayer.expect("only this takes it");
                     heads.skips.iter().for_each(|skip| replayer.follow(skip));
                     return Ok(Playback { replayer, origin, cluster, first, last, heads });
@@ -105,7 +107,7 @@ impl Archive {
             Err(problem) => return Ok(Err(problem)),
         };
         let restore = move |header: &Header, state: &mut dyn Read| {
-            let mut replayer = replayer.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut replayer = replayer.lock();
             replayer.as_mut().map_or(Ok(()), |it| it.restore(&header.snapshot, state))
         };
         Ok(self.read_backup(origin, restore).await?.map(|_| header.cluster_id))

@@ -1,12 +1,9 @@
 //! Records when each feature, fault and automatic action was in effect.
 
-use std::{
-    fmt,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{fmt, time::Duration};
 
 use super::ingredients::{Ingredient, Pairs};
+use parking_lot::{Mutex, MutexGuard};
 use raft_actor::{GroupId, NodeId, runtime::SharedRuntime, types::Time};
 
 /// An automatic action counts as in effect for this long.
@@ -31,22 +28,18 @@ pub(super) struct InEffect<'a>(&'a Journal, usize, &'a SharedRuntime);
 
 impl Drop for InEffect<'_> {
     fn drop(&mut self) {
-        self.0.records()[self.1].ended = Some(self.2.now());
+        self.0.records.lock()[self.1].ended = Some(self.2.now());
     }
 }
 
 impl Journal {
-    fn records(&self) -> MutexGuard<'_, Vec<Record>> {
-        self.records.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The planned transfers that no check has seen yet: the group, its leader, and the successor.
     pub(super) fn transfers(&self) -> MutexGuard<'_, Vec<(GroupId, NodeId, NodeId)>> {
-        self.transfers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.transfers.lock()
     }
 
     pub(super) fn record(&self, ingredient: Ingredient, began: Time, ended: Option<Time>, text: String) {
-        self.records().push(Record { ingredient, began, ended, text });
+        self.records.lock().push(Record { ingredient, began, ended, text });
     }
 
     pub(super) fn action(&self, action: Ingredient, now: Time, text: String) {
@@ -60,15 +53,15 @@ impl Journal {
         text: String,
     ) -> InEffect<'a> {
         self.record(fault, clock.now(), None, text);
-        InEffect(self, self.records().len() - 1, clock)
+        InEffect(self, self.records.lock().len() - 1, clock)
     }
 
     pub(super) fn count(&self, ingredient: Ingredient) -> usize {
-        self.records().iter().filter(|it| it.ingredient == ingredient).count()
+        self.records.lock().iter().filter(|it| it.ingredient == ingredient).count()
     }
 
     pub(super) fn pairs(&self) -> Pairs {
-        let records = self.records();
+        let records = self.records.lock();
         let reaches = |one: &Record, other: &Record| one.ended.is_none_or(|end| other.began <= end);
         let pairs = records.iter().flat_map(|one| records.iter().map(move |other| (one, other)));
         let met = pairs.filter(|(a, b)| a.ingredient < b.ingredient && reaches(a, b) && reaches(b, a));
@@ -78,7 +71,7 @@ impl Journal {
 
 impl fmt::Display for Journal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let records = self.records();
+        let records = self.records.lock();
         let mut shown = Vec::from_iter(records.iter().filter(|it| !it.text.is_empty()));
         shown.sort_by_key(|it| it.began);
         shown.into_iter().try_for_each(|Record { ingredient, began, ended, text }| {

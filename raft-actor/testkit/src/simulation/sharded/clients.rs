@@ -1,13 +1,10 @@
 //! The clients of a sharded cluster. Those with odd numbers write through a [`ShardClient`].
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 
 use super::{
     cluster::Cluster,
@@ -60,10 +57,7 @@ impl<W: ShardedWorkload> Connection<Current<W>> for Remote<W> {
 
     async fn write(&self, write: Write<W>) -> Written<W> {
         if let SessionCommand::InSession { session, sequence, command: (tag, _), .. } = &write {
-            self.sent
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .insert((self.shard, *session, *sequence), *tag);
+            self.sent.lock().insert((self.shard, *session, *sequence), *tag);
         }
         let machine: Arc<Host<W>> = self.engine.pick_running(self.number).ok_or(WriteError::Stopped)?;
         let written: Written<W> = machine.write(self.shard, write).await;
@@ -85,7 +79,7 @@ impl<W: ShardedWorkload> Cluster<'_, W> {
         let calls: Vec<Vec<Call<W>>> = join_all((0..self.world.simulation.clients).map(client)).await;
         let mut calls: Vec<Call<W>> = calls.into_iter().flatten().collect();
         calls.sort_by_key(|call| call.ended);
-        let sent: Sent = sent.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let sent: Sent = sent.lock().clone();
         (calls, sent)
     }
 

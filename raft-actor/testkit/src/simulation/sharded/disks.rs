@@ -1,15 +1,12 @@
 //! The storage of one machine: one disk for all groups if it can hold several, or else a disk for each.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use crate::simulation::{
     Disk, DiskFault,
     storage::{NewDisk, NodeContext},
 };
+use parking_lot::Mutex;
 use raft_actor::{
     GroupId, NodeId,
     runtime::SharedRuntime,
@@ -29,12 +26,8 @@ impl Disks {
         Disks { whole: new_disk(seed), new_disk, separate: Arc::default() }
     }
 
-    fn separate(&self) -> MutexGuard<'_, BTreeMap<GroupId, Arc<dyn Disk>>> {
-        self.separate.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn all(&self) -> Vec<Arc<dyn Disk>> {
-        let separate: Vec<_> = self.separate().values().cloned().collect();
+        let separate: Vec<_> = self.separate.lock().values().cloned().collect();
         if separate.is_empty() { vec![self.whole.clone()] } else { separate }
     }
 }
@@ -76,17 +69,17 @@ struct Separate {
 impl GroupStorage for Separate {
     fn open(&self, group: GroupId) -> Result<Storages, StorageError> {
         let new = || (self.disks.new_disk)(self.runtime.random());
-        let disk = self.disks.separate().entry(group).or_insert_with(new).clone();
+        let disk = self.disks.separate.lock().entry(group).or_insert_with(new).clone();
         disk.open(self.node, &self.runtime)
     }
 
     fn remove(&self, group: GroupId) -> Result<(), StorageError> {
-        self.disks.separate().remove(&group);
+        self.disks.separate.lock().remove(&group);
         Ok(())
     }
 
     fn stored_groups(&self) -> Result<Vec<GroupId>, StorageError> {
-        Ok(self.disks.separate().keys().copied().collect())
+        Ok(self.disks.separate.lock().keys().copied().collect())
     }
 }
 

@@ -1,11 +1,12 @@
 //! Clients. Each client executes one operation after the other, on any running node, and records the answers.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 
 use super::{producers::SimulatedProducer, run::Run, state_machine::MonitoredStateMachine};
 use crate::simulation::{
@@ -64,7 +65,7 @@ impl<W: Workload> Connection<W::Machine> for MachineConnection<W> {
 
     async fn write(&self, command: SessionCommand<Command<W>>) -> WriteAnswer<W::Machine> {
         if let SessionCommand::InSession { session, sequence, .. } = &command {
-            *self.sent.lock().unwrap_or_else(PoisonError::into_inner) = Some((*session, *sequence));
+            *self.sent.lock() = Some((*session, *sequence));
         }
         let node = self.run.on_machine(self.machine, |machine| machine.node.clone());
         node.ok_or(WriteError::Stopped)?.write(command).await
@@ -173,7 +174,7 @@ impl<W: Workload> SimulatedClient<W> {
         monitor.add_to_hash(ended.0 ^ self.number << 56);
         let call = Call { client: self.number, began, ended, operation, outcome };
         let observed = ObservedCall { call, committed: (before, monitor.committed()), position };
-        self.history.lock().unwrap_or_else(PoisonError::into_inner).push(observed);
+        self.history.lock().push(observed);
     }
 
     async fn write(&mut self, command: Command<W>) -> Option<(OutcomeOf<W>, Position)> {
@@ -209,7 +210,7 @@ impl<W: Workload> SimulatedClient<W> {
         session: &Client<W::Machine>,
         command: Command<W>,
     ) -> Option<(OutcomeOf<W>, Position)> {
-        self.lock_sent().take();
+        self.sent.lock().take();
         let id: SessionId = session.session();
         let result = session.write(command).await;
         // The client hides the loss of a session by opening another one.
@@ -224,12 +225,8 @@ impl<W: Workload> SimulatedClient<W> {
             }
             Err(_) => Outcome::Failed,
         };
-        let sent = self.lock_sent().take();
+        let sent = self.sent.lock().take();
         Some((outcome, Position::InSession(sent)))
-    }
-
-    fn lock_sent(&self) -> MutexGuard<'_, Option<(SessionId, u64)>> {
-        self.sent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn read(&mut self, query: W::Query) -> Option<(OutcomeOf<W>, Position)> {

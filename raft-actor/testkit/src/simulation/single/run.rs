@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     ops::Deref,
     sync::{
-        Arc, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -91,7 +91,7 @@ async fn simulate<W: Workload>(run: Arc<Run<W>>, plan: &[PlannedFault]) -> Resul
     }
     // Duplicates of retried writes may still be in flight.
     run.sleep(Duration::from_secs(10)).await;
-    let history = std::mem::take(&mut *history.lock().unwrap_or_else(PoisonError::into_inner));
+    let history = std::mem::take(&mut *history.lock());
     let committed = run.monitor.committed_entries();
     let reference =
         check_answers(&*run.simulation.workload, run.simulation.own_database, &committed, &history)?;

@@ -2,13 +2,14 @@
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
         mpsc,
     },
     thread,
 };
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::{GROUP, LARGE, TIMEOUT, read, reader, until};
@@ -69,7 +70,7 @@ pub(super) fn messages_to_itself_arrive_as_one_batch(runtime: SharedRuntime) -> 
         let sizes = Arc::new(Mutex::new(Vec::new()));
         let seen = sizes.clone();
         let exit = reader(&runtime, GROUP, &address, move |batch: &mut Vec<u64>, context| {
-            let mut sizes = seen.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut sizes = seen.lock();
             sizes.push(batch.len());
             let count = match sizes.len() {
                 1 => 1000,
@@ -82,7 +83,7 @@ pub(super) fn messages_to_itself_arrive_as_one_batch(runtime: SharedRuntime) -> 
         address.send(0);
         until(&runtime, "four batches", || read(&exit).is_some()).await;
         assert_eq!(read(&exit), Some(Exit::Stopped));
-        let sizes = sizes.lock().unwrap_or_else(PoisonError::into_inner);
+        let sizes = sizes.lock();
         assert_eq!(*sizes, [1, 1000, BATCH_MAX, 904]);
     })
 }
@@ -125,13 +126,13 @@ pub(super) fn a_full_mailbox_rejects_messages(runtime: SharedRuntime) -> BoxFutu
         let seen = Arc::new(Mutex::new(Vec::new()));
         let there = seen.clone();
         reader(&runtime, GROUP, &address, move |batch: &mut Vec<u64>, _| {
-            there.lock().unwrap_or_else(PoisonError::into_inner).append(batch);
+            there.lock().append(batch);
         });
-        let count = || seen.lock().unwrap_or_else(PoisonError::into_inner).len();
+        let count = || seen.lock().len();
         until(&runtime, "the waiting messages", || count() == 3).await;
         assert_eq!(address.try_send(6), Ok(()), "an empty mailbox accepts messages again");
         until(&runtime, "the next message", || count() == 4).await;
-        assert_eq!(*seen.lock().unwrap_or_else(PoisonError::into_inner), [1, 2, 4, 6]);
+        assert_eq!(*seen.lock(), [1, 2, 4, 6]);
     })
 }
 

@@ -5,7 +5,7 @@ use std::{
     future::poll_fn,
     marker::PhantomData,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     task::Poll,
@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::{Closure, GROUP, LARGE, TIMEOUT, read, reader, until};
@@ -162,13 +163,13 @@ pub fn a_timer_never_fires_early(runtime: SharedRuntime) -> BoxFuture<'static, (
                 timer.reset(at);
                 poll_fn(|task| timer.poll(task)).await;
                 let now = runtime_there.now();
-                fired.lock().unwrap_or_else(PoisonError::into_inner).push((at, now));
+                fired.lock().push((at, now));
             };
             runtime.spawn("timer", if wait % 2 == 0 { GROUP } else { Affinity::Any }, Box::pin(task));
         }
-        let count = || fired.lock().unwrap_or_else(PoisonError::into_inner).len();
+        let count = || fired.lock().len();
         until(&runtime, "all timers", || count() == 90).await;
-        for (at, now) in fired.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+        for (at, now) in fired.lock().iter() {
             assert!(now >= at, "a timer never fires early: a timer for {at:?} fired at {now:?}");
         }
     })

@@ -3,10 +3,11 @@
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::SystemTime,
 };
 
+use parking_lot::Mutex;
 use raft_actor::{
     LogIndex, StateMachineError,
     entry::Payload,
@@ -73,7 +74,7 @@ impl Replay<'_> {
         let progress = Arc::new(Mutex::new(Progress::new("", true)));
         let (shown, shows_lines) = (progress.clone(), lists && !is_output_redirected());
         let files: Files = files.reporting(move |verb, done, total| {
-            let mut progress = shown.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut progress = shown.lock();
             if shows_lines && verb == "replaying" {
                 progress.end()
             } else {
@@ -85,7 +86,7 @@ impl Replay<'_> {
         let opened = Archive::open(files, options.from.as_deref().map(origin), lists, now.as_secs());
         let mut archive: Archive = runtime.block_on(opened).map_err(|it| options.refuse(it))?;
         let result: Result<String> = runtime.block_on(self.use_archive(&mut archive));
-        progress.lock().unwrap_or_else(PoisonError::into_inner).end();
+        progress.lock().end();
         let warnings = archive.warnings.iter();
         match result {
             Ok(summary) => Ok(String::from_iter(warnings.map(|it| format!("warning: {it}\n"))) + &summary),
