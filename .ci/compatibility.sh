@@ -65,6 +65,12 @@ example-app/booking/tests/earlier/by_hand/both.rs output.is_err()
 END
     # The cursor of another user's scan is refused.
     sed -i 's|\["/me/bookings", &next\]|["/me/bookings"]|' "$1/example-app/booking/tests/main.rs"
+    # Three methods of the own parts return a `Result`. A wrapper passes it on, and the others return `Ok`.
+    local composed=$1/example-app/composed/src
+    sed -i -E 's/(fn (last_applied|last_handover|disk)\(.*\) -> )(.*) \{$/\1Result<\3, raft_actor::Unsupported> {/' \
+        "$1/docs/tests/guides/custom_storage.rs" "$composed"/{storage/log.rs,grpc/client.rs}
+    sed -i -E 's/^ *(self.*"applied"|bytes\.await).*unwrap_or_default\(\)$/Ok(&)/' "$composed/storage/log.rs"
+    sed -i -E 's/^ *self\.disk$/Ok(&)/' "$composed/grpc/client.rs"
 }
 
 # create_old_workspace DIRECTORY: this workspace, with the book and the example services of the baseline.

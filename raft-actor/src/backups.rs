@@ -54,7 +54,8 @@ impl Backups {
         let archiver = source.node().and_then(|node| Archiver::start(node, cluster, &files, schedule));
         let backups = Backups { runtime: runtime.clone(), progress: Arc::default(), archiver };
         let scheduler = Scheduler { schedule, source, cluster, files, peers, backups: backups.clone() };
-        runtime.spawn_apart("backup schedule", Box::pin(scheduler.run()));
+        // The task also runs where it gets no thread of its own.
+        let _ = runtime.spawn_apart("backup schedule", Box::pin(scheduler.run()));
         backups
     }
 

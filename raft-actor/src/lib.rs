@@ -93,7 +93,7 @@ pub use {
         Position, Queries, SerdeMachine, StateMachine, StateMachineError, Transient,
     },
     status::Status,
-    types::{ClusterId, ClusterTime, GroupId, LogId, LogIndex, NodeId, Role, ShardId, Term},
+    types::{ClusterId, ClusterTime, GroupId, LogId, LogIndex, NodeId, Role, ShardId, Term, Unsupported},
 };
 
 /// The release of this framework, such as `0.1.3`. It is unrelated to the version of an application's

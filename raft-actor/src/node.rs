@@ -37,13 +37,16 @@ use crate::{
     message::Envelope,
     meters::Meters,
     runtime::{
-        Permits, SharedRuntime,
+        BoxFuture, Permits, SharedRuntime,
         mailbox::{Addr, SendError},
         sleep, timeout,
     },
     shutdown::ShutdownState,
     state_machine::{BatchStateMachine, DeadlineMeter, MachineType, Witness},
-    status::{Evidence, StateDigest, Status, missing::MissingMethods},
+    status::{
+        Evidence, StateDigest, Status,
+        missing::{Method, MissingMethods},
+    },
     transport::Inbox,
     types::{ClusterTime, GroupId, LogId, LogIndex, NodeId, Role},
 };
@@ -215,6 +218,10 @@ impl Shared {
             slow_read: self.deadline_meter.slow_read(now),
             ..status
         })
+    }
+
+    fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) {
+        self.missing.or_default(Method::SpawnApart, self.runtime.spawn_apart(name, task));
     }
 }
 

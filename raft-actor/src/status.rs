@@ -270,8 +270,8 @@ pub struct Status {
     /// Whether this leader waits at a command that a node has applied before. A skip would lose that write.
     #[serde(default)]
     pub(crate) was_failed_command_applied: bool,
-    /// The optional methods that the node's storage, transport or runtime lacks, such as `LogStorage::erase`.
-    /// Some appear only after the node has first needed them.
+    /// The methods that the node's storage, transport or runtime leaves out, such as `LogStorage::erase`.
+    /// Each appears once the node has called it.
     #[serde(default)]
     pub missing_methods: BTreeSet<String>,
     /// This is public only for `raft-net-http`.

@@ -1,14 +1,13 @@
 //! The traits for storing the log and snapshots.
 
-use std::{error::Error, future::ready, io, path::PathBuf, pin::Pin, time::Duration};
+use std::{error::Error, io, path::PathBuf, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 
 use crate::{
     entry::{Entries, LogState, LogWrite, SnapshotMeta, SnapshotView},
-    status::missing::Method,
-    types::{GroupId, LogId, LogIndex, NodeId},
+    types::{GroupId, LogId, LogIndex, NodeId, Unsupported},
 };
 
 /// Stores the log, the term and the vote.
@@ -37,7 +36,7 @@ use crate::{
 ///   nothing, and neither does a truncation beyond the end.
 /// * After an error, the state of the storage is uncertain, so every later call fails too, until the storage
 ///   is opened again. Never retry a failed flush. There are three exceptions, after which the storage remains
-///   usable. After [`StorageError::Contract`], the call has changed nothing.
+///   usable. After [`StorageError::Contract`] or [`StorageError::Unsupported`], the call has changed nothing.
 /// * After [`StorageError::Corrupt`] from `read`, the node replaces the entry with a snapshot. If the storage
 ///   fails the later calls instead, the node stops.
 /// * The third exception is [`StorageError::no_space`] from `write`, `purge` or `exclude_older_releases`. A
@@ -72,45 +71,38 @@ pub trait LogStorage: Send + 'static {
     }
 
     /// Records the last entry that the node has applied, in place of the previous one. After a restart, the
-    /// node applies its log up to this entry without a leader. Default: does nothing, so a restarted
-    /// node needs a leader for local reads.
+    /// node applies its log up to this entry without a leader.
     ///
     /// The node calls this method up to 50 times per second, when it stops, and with [`LogId::ZERO`] if it
     /// starts without a record. The next `write` waits for the call. The record needs no flush, because an
-    /// older one is safe. For the same reason, an error must not affect other calls. A storage that wraps
-    /// another one should forward the call.
+    /// older one is safe. For the same reason, an error must not affect other calls.
     ///
     /// [`LogId::ZERO`] in place of a record means that the cluster has lost entries that this node has
     /// applied. The next start drops them, so a storage should keep a copy of its log for the operator.
-    async fn record_applied(&mut self, last: LogId) {
-        let _ = last;
-        Method::RecordApplied.is_default();
-    }
+    async fn record_applied(&mut self, last: LogId);
 
     /// Returns the entry from [`LogStorage::record_applied`], or [`LogId::ZERO`] if there is none. The node
-    /// calls this method once, after `recover`. A storage that wraps another one should forward the call.
-    async fn last_applied(&mut self) -> LogId {
-        Method::LastApplied.is_default();
-        LogId::ZERO
-    }
+    /// calls this method once, after `recover`.
+    ///
+    /// # Errors
+    ///
+    /// [`Unsupported`] if `record_applied` does nothing. A restarted node then needs a leader for local
+    /// reads.
+    async fn last_applied(&mut self) -> Result<LogId, Unsupported>;
 
     /// Stores a few bytes in place of the previous ones, and flushes them. A node that stops can note there
-    /// which commands no node has applied. Default: does nothing, so if all nodes restart together while a
-    /// command that panics is pending, only an operator can skip it. A stop of all nodes then also loses the
-    /// cluster time since the last entry, and the snapshot of a stop compacts the log.
-    ///
-    /// An older or a missing record is safe, but a damaged one is not. A storage that wraps another one
-    /// should forward the call.
-    async fn record_handover(&mut self, bytes: Vec<u8>) {
-        let _ = bytes;
-    }
+    /// which commands no node has applied. An older or a missing record is safe, but a damaged one is not.
+    async fn record_handover(&mut self, bytes: Vec<u8>);
 
     /// Returns the bytes from [`LogStorage::record_handover`], or none. The node calls this method once,
-    /// after `recover`. A storage that wraps another one should forward the call.
-    async fn last_handover(&mut self) -> Vec<u8> {
-        Method::LastHandover.is_default();
-        Vec::new()
-    }
+    /// after `recover`.
+    ///
+    /// # Errors
+    ///
+    /// [`Unsupported`] if `record_handover` does nothing. If all nodes then restart together while a command
+    /// that panics is pending, only an operator can skip it. A stop of all nodes also loses the cluster time
+    /// since the last entry, and the snapshot of a stop compacts the log.
+    async fn last_handover(&mut self) -> Result<Vec<u8>, Unsupported>;
 
     /// Returns the background checks of this storage. The node calls this method once, after `recover`. A
     /// storage that wraps another one should forward the call. Default: `None`.
@@ -118,26 +110,13 @@ pub trait LogStorage: Send + 'static {
         None
     }
 
-    /// Does a step of `raftctl purge`, and returns whether the node must repeat it. A storage that wraps
-    /// another one should forward the call. Default: [`Erasure::Finish`] fails with
-    /// [`StorageError::Contract`], because the purged entries may still be somewhere.
+    /// Does a step of `raftctl purge`, and returns whether the node must repeat it.
     ///
-    /// Implement it as `async fn erase(&mut self, step: Erasure) -> Result<bool, StorageError>`.
-    // The signature is spelled out, so that the node finds the default without polling the future.
-    fn erase<'life0, 'async_trait>(
-        &'life0 mut self,
-        step: Erasure,
-    ) -> Pin<Box<dyn Future<Output = Result<bool, StorageError>> + Send + 'async_trait>>
-    where
-        'life0: 'async_trait,
-        Self: 'async_trait,
-    {
-        Method::LogErase.is_default();
-        Box::pin(ready(match step {
-            Erasure::Begin => Ok(false),
-            Erasure::Finish => Err(StorageError::Contract("`LogStorage::erase` is not implemented".into())),
-        }))
-    }
+    /// # Errors
+    ///
+    /// After [`StorageError::Unsupported`], the purge compacts the log but fails, because the purged entries
+    /// may still be somewhere.
+    async fn erase(&mut self, step: Erasure) -> Result<bool, StorageError>;
 }
 
 /// A step of [`LogStorage::erase`].
@@ -231,21 +210,12 @@ pub trait SnapshotStorage: Send + Sync + 'static {
 
     /// Removes the remains of deleted snapshots, for example from the free pages of a database. Also deletes
     /// a received snapshot, complete or not, that is not newer than the newest normal one. `raftctl purge`
-    /// calls this after `retain`. A storage that wraps another one should forward the call. Default: does
-    /// nothing, and the purge warns.
+    /// calls this after `retain`.
     ///
-    /// Implement it as `async fn erase(&self) -> Result<(), StorageError>`. An error fails only the purge.
-    // See `LogStorage::erase` for the signature.
-    fn erase<'life0, 'async_trait>(
-        &'life0 self,
-    ) -> Pin<Box<dyn Future<Output = Result<(), StorageError>> + Send + 'async_trait>>
-    where
-        'life0: 'async_trait,
-        Self: 'async_trait,
-    {
-        Method::SnapshotErase.is_default();
-        Box::pin(ready(Ok(())))
-    }
+    /// # Errors
+    ///
+    /// After [`StorageError::Unsupported`], the purge warns. Any other error fails only the purge.
+    async fn erase(&self) -> Result<(), StorageError>;
 }
 
 /// Checks a storage while the node uses it, to find problems before the node needs the data.
@@ -305,36 +275,38 @@ pub trait GroupStorage: Send + Sync + 'static {
     /// Deletes all data of a group that has stopped.
     fn remove(&self, group: GroupId) -> Result<(), StorageError>;
 
-    /// Returns the groups that have data, even if they no longer run here. A purge needs this. Default:
-    /// fails.
-    fn stored_groups(&self) -> Result<Vec<GroupId>, StorageError> {
-        Method::StoredGroups.is_default();
-        Err(StorageError::Contract("`GroupStorage::stored_groups` is not implemented".into()))
-    }
+    /// Returns the groups that have data, even if they no longer run here.
+    ///
+    /// # Errors
+    ///
+    /// After [`StorageError::Unsupported`], a purge fails.
+    fn stored_groups(&self) -> Result<Vec<GroupId>, StorageError>;
 
     /// From now on, treats a partly missing replica as damage, and keeps the rest of it, unless its group is
     /// one of the `unused` ones. With `self_repair`, the node calls this before it opens a group, and after
-    /// each change of the shard map. It must not block. Default: does nothing.
-    fn protect_replicas(&self, unused: &[GroupId]) {
-        let _ = unused;
-        Method::ProtectReplicas.is_default();
-    }
+    /// each change of the shard map. It must not block.
+    ///
+    /// # Errors
+    ///
+    /// [`Unsupported`] if the storage can't recognize such a replica.
+    fn protect_replicas(&self, unused: &[GroupId]) -> Result<(), Unsupported>;
 
     /// If a group that has failed to start has damage that `repair` removes, returns what the node needs to
-    /// find a leader. Changes nothing. Default: `None`, so the node stops.
-    fn damage(&self, group: GroupId) -> Option<GroupDamage> {
-        let _ = group;
-        Method::Damage.is_default();
-        None
-    }
+    /// find a leader. Changes nothing.
+    ///
+    /// # Errors
+    ///
+    /// [`Unsupported`] if the storage repairs nothing. The node then stops at damage.
+    fn damage(&self, group: GroupId) -> Result<Option<GroupDamage>, Unsupported>;
 
     /// Drops the damaged data of a stopped group, and [fences](crate::types::HardState::fenced) its log if
     /// that loses entries. With `self_repair`, the node calls this once a current leader of the group has
-    /// responded. `unix_time` lets the storage limit how often it repairs. Default: refuses.
-    fn repair(&self, group: GroupId, unix_time: Duration) -> Result<(), StorageError> {
-        let _ = unix_time;
-        Err(StorageError::Refused(format!("the storage can't repair group {group}; replace the node")))
-    }
+    /// responded. `unix_time` lets the storage limit how often it repairs.
+    ///
+    /// # Errors
+    ///
+    /// [`StorageError::Unsupported`] only if `damage` is unsupported too.
+    fn repair(&self, group: GroupId, unix_time: Duration) -> Result<(), StorageError>;
 }
 
 /// What the files of a node still say about its cluster, although a group is damaged.
@@ -406,6 +378,10 @@ pub enum StorageError {
     /// What to do: Mount any missing volume, start the other voters, and start the node again.
     #[error("{0}")]
     Waiting(String),
+    /// The storage leaves out a method of a purge or a repair. Nothing was changed.
+    /// What to do: Implement the method, or do without its feature.
+    #[error("the storage does not support this method")]
+    Unsupported,
 }
 
 impl StorageError {

@@ -5,8 +5,8 @@
 //! anything about Raft.
 
 use std::{
-    future::ready,
-    pin::Pin,
+    error::Error,
+    iter,
     task::{Context, Poll},
 };
 
@@ -15,8 +15,8 @@ use async_trait::async_trait;
 use crate::{
     error::wording::says_not_a_member,
     message::Envelope,
-    status::{Evidence, missing::Method},
-    types::{GroupId, NodeId},
+    status::Evidence,
+    types::{GroupId, NodeId, Unsupported},
 };
 
 /// Opens connections to other nodes.
@@ -61,24 +61,11 @@ pub trait Transport: Send + Sync + 'static {
     /// Requests the current status of all groups of `peer`, as its [`Inbox::evidence`] returns it. With
     /// `self_repair`, a node calls this before it drops data or restores a backup. It may not run yet.
     ///
-    /// The default implementation fails, so such a repair waits for an operator. A `Service` asks over HTTP
-    /// instead. Implement it as
-    /// `async fn evidence(&self, peer: NodeId, address: &str) -> Result<Evidence, TransportError>`.
-    // The signature is spelled out, so that the node finds the default without polling the future.
-    fn evidence<'life0, 'life1, 'async_trait>(
-        &'life0 self,
-        peer: NodeId,
-        address: &'life1 str,
-    ) -> Pin<Box<dyn Future<Output = Result<Evidence, TransportError>> + Send + 'async_trait>>
-    where
-        'life0: 'async_trait,
-        'life1: 'async_trait,
-        Self: 'async_trait,
-    {
-        Method::Evidence.is_default();
-        let source = NO_EVIDENCE.into();
-        Box::pin(ready(Err(TransportError::Unreachable { peer, address: address.to_owned(), source })))
-    }
+    /// # Errors
+    ///
+    /// After [`TransportError::Unsupported`], such a repair waits for an operator. A `Service` asks over HTTP
+    /// instead.
+    async fn evidence(&self, peer: NodeId, address: &str) -> Result<Evidence, TransportError>;
 
     /// Returns whether the member list has HTTP addresses. This is public only for `raft-net-http`.
     #[doc(hidden)]
@@ -87,14 +74,13 @@ pub trait Transport: Send + Sync + 'static {
     }
 }
 
-const NO_EVIDENCE: &str = "the transport does not implement `Transport::evidence`";
-
 impl TransportError {
-    /// Recognizes the default of [`Transport::evidence`]. An application's wrapper may keep only its text.
-    /// This is public only for `raft-net-http`.
+    /// Returns whether this error or one of its causes is `Unsupported`. This is public only for
+    /// `raft-net-http`.
     #[doc(hidden)]
     pub fn is_unsupported(&self) -> bool {
-        self.to_string().contains(NO_EVIDENCE)
+        iter::successors(Some(self as &(dyn Error + 'static)), |&error| error.source())
+            .any(|error| matches!(error.downcast_ref(), Some(TransportError::Unsupported)))
     }
 
     /// Returns whether the peer belongs to a cluster without `node`.
@@ -113,24 +99,37 @@ pub trait PeerLink: Send {
     /// Returns `Ready` when the peer has closed the connection, for example because its process was killed.
     /// Until then, this method registers the task to be woken.
     ///
-    /// The default implementation never returns `Ready`. The node then notices the failure of the peer later:
-    /// when the next `send` fails, or after an election timeout.
-    fn poll_closed(&mut self, task: &mut Context<'_>) -> Poll<TransportError> {
-        let _ = task;
-        Method::PollClosed.is_default();
-        Poll::Pending
-    }
+    /// A link that can't tell always returns `Ready` with [`TransportError::Unsupported`], and stays open.
+    /// The node then notices the failure of the peer when the next `send` fails, or after an election
+    /// timeout.
+    fn poll_closed(&mut self, task: &mut Context<'_>) -> Poll<TransportError>;
 
     /// Returns the address of the peer, if the transport has reached it elsewhere than requested.
     fn address(&self) -> Option<&str> {
         None
     }
 
-    /// Returns the [`Inbox::disk`] of the process that has accepted this connection. Without it, the node
-    /// tells two processes with one id apart only by the addresses that they announce.
-    fn disk(&self) -> Option<(GroupId, u64)> {
-        Method::Disk.is_default();
-        None
+    /// Returns the [`Inbox::disk`] of the process that has accepted this connection.
+    ///
+    /// # Errors
+    ///
+    /// [`Unsupported`] if the transport does not carry it. The node then tells two processes with one id
+    /// apart only by the addresses that they announce.
+    fn disk(&self) -> Result<Option<(GroupId, u64)>, Unsupported>;
+}
+
+impl dyn PeerLink + '_ {
+    /// Like [`PeerLink::poll_closed`], but stays pending if the link can't tell.
+    pub(crate) fn poll_known_closed(&mut self, task: &mut Context<'_>) -> Poll<TransportError> {
+        match self.poll_closed(task) {
+            Poll::Ready(TransportError::Unsupported) => Poll::Pending,
+            poll => poll,
+        }
+    }
+
+    /// Like [`PeerLink::disk`], but `None` if the link can't tell.
+    pub(crate) fn known_disk(&self) -> Option<(GroupId, u64)> {
+        self.disk().unwrap_or(None)
     }
 }
 
@@ -167,7 +166,7 @@ pub trait Inbox: Send + Sync + 'static {
 pub enum TransportError {
     /// The peer does not respond, or the connection broke.
     #[error("node {peer} at {address} is unreachable: {source}")]
-    Unreachable { peer: NodeId, address: String, source: Box<dyn std::error::Error + Send + Sync> },
+    Unreachable { peer: NodeId, address: String, source: Box<dyn Error + Send + Sync> },
     /// The peer's process is not running: its machine has answered that nothing listens at the address. If
     /// the peer is the leader, its followers start an election without waiting for the election timeout.
     #[error("node {peer} is not running: nothing listens at {address}")]
@@ -180,4 +179,7 @@ pub enum TransportError {
         /// The reason that the peer gave.
         reason: String,
     },
+    /// The transport leaves out [`Transport::evidence`] or [`PeerLink::poll_closed`].
+    #[error("the program's transport does not support this request")]
+    Unsupported,
 }

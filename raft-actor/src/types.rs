@@ -220,3 +220,11 @@ pub struct SenderIdentity {
     /// node is not a member yet.
     pub genesis: u64,
 }
+
+/// A storage, a transport or a runtime returns this from a method that it leaves out. The node then works
+/// without the feature, and names the method in [`missing_methods`](crate::Status::missing_methods).
+///
+/// `StorageError` and `TransportError` have a variant with this name for the methods that return them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("this part of the program does not support the method")]
+pub struct Unsupported;

@@ -1,7 +1,11 @@
 //! Tests one node whose peers answer late, repeatedly or never, and whose connections hang. The test
 //! simulates the peers.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -12,9 +16,10 @@ use raft_actor::{
     message::{AppendEntries, Envelope, ForwardWrites, ForwardWritesReply, Message, ReadIndexReply},
     node::{Node, ShutdownOutcome},
     runtime::{SharedRuntime, timeout},
+    status::Evidence,
     storage::LogStorage,
     transport::{PeerLink, Transport, TransportError},
-    types::{HardState, LogId, LogIndex, NodeId, Term},
+    types::{GroupId, HardState, LogId, LogIndex, NodeId, Term, Unsupported},
 };
 use raft_actor_testkit::SimRuntime;
 
@@ -265,12 +270,24 @@ impl Transport for HangingTransport {
     async fn connect(&self, _: NodeId, _: &str) -> Result<Box<dyn PeerLink>, TransportError> {
         Ok(Box::new(HangingTransport))
     }
+
+    async fn evidence(&self, _: NodeId, _: &str) -> Result<Evidence, TransportError> {
+        Err(TransportError::Unsupported)
+    }
 }
 
 #[async_trait]
 impl PeerLink for HangingTransport {
     async fn send(&mut self, _: &mut Vec<Envelope>) -> Result<(), TransportError> {
         std::future::pending().await
+    }
+
+    fn poll_closed(&mut self, _: &mut Context<'_>) -> Poll<TransportError> {
+        Poll::Ready(TransportError::Unsupported)
+    }
+
+    fn disk(&self) -> Result<Option<(GroupId, u64)>, Unsupported> {
+        Err(Unsupported)
     }
 }
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use raft_actor::{
-    Config, NodeId, Role,
+    Config, NodeId, Role, Unsupported,
     core::{Effect, Input, Raft},
     observer::{Observer, Step},
     runtime::{
@@ -85,6 +85,11 @@ impl Runtime for Probe {
 
     fn coalesce(&self) -> bool {
         self.runtime.coalesce()
+    }
+
+    fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) -> Result<(), Unsupported> {
+        self.spawn(name, Affinity::Any, task);
+        Err(Unsupported)
     }
 }
 

@@ -16,7 +16,7 @@ use futures_util::{FutureExt, future::join_all};
 use raft_actor::{
     ClusterTime, Config, Consistency, Encoding, Feed, FeedError, FeedEvent, FeedView, LogId, LogIndex,
     NodeId, Outbox, Position, Queries, ReadError, SerdeMachine, ShardId, Sharded, StateMachine,
-    StateMachineError, Term,
+    StateMachineError, Term, Unsupported,
     runtime::{Affinity, BlockingWork, BoxFuture, Runtime, SharedRuntime, Timer},
     types::Time,
 };
@@ -508,7 +508,7 @@ impl Runtime for Blocking {
         self.0.spawn(name, place, task);
     }
 
-    fn spawn_apart(&self, name: &'static str, mut task: BoxFuture<'static, ()>) {
+    fn spawn_apart(&self, name: &'static str, mut task: BoxFuture<'static, ()>) -> Result<(), Unsupported> {
         let is_blocked = self.1.clone();
         let task =
             poll_fn(
@@ -516,7 +516,7 @@ impl Runtime for Blocking {
                     if is_blocked.load(Ordering::Relaxed) { Poll::Pending } else { task.poll_unpin(it) }
                 },
             );
-        self.0.spawn_apart(name, Box::pin(task));
+        self.0.spawn_apart(name, Box::pin(task))
     }
 
     fn blocking(&self, name: &'static str, work: BlockingWork) -> BoxFuture<'static, ()> {

@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use futures_util::future::join_all;
 use raft_actor::{
     Config, GroupId, Groups, Node, NodeId, Position, Queries, ShardId, Sharded, ShardedNode, SnapshotView,
-    StateMachine, StateMachineError,
+    StateMachine, StateMachineError, Unsupported,
     entry::SnapshotMeta,
     runtime::{Affinity, BlockingWork, BoxFuture, Runtime, Timer, sleep, timeout},
     shards::{MapChange, MapError},
@@ -82,6 +82,11 @@ impl Runtime for CountingRuntime {
 
     fn random(&self) -> u64 {
         self.0.random()
+    }
+
+    fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) -> Result<(), Unsupported> {
+        self.spawn(name, Affinity::Any, task);
+        Err(Unsupported)
     }
 }
 

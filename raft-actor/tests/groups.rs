@@ -6,6 +6,7 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
+    task::{Context, Poll},
     time::Duration,
 };
 
@@ -19,8 +20,9 @@ use raft_actor::{
     message::Envelope,
     node::ShutdownOutcome,
     runtime::{Runtime, sleep, timeout},
+    status::Evidence,
     transport::{PeerLink, Transport, TransportError},
-    types::{NodeId, Role},
+    types::{NodeId, Role, Unsupported},
 };
 use raft_actor_testkit::{
     MemoryLog, MemorySnapshots, Network, SimNode, SimRuntime, network::NetworkTransport,
@@ -464,6 +466,10 @@ impl Transport for Counting {
         let link = self.transport.connect(peer, address).await?;
         Ok(Box::new(CountingLink(link, self.sent.clone())))
     }
+
+    async fn evidence(&self, _: NodeId, _: &str) -> Result<Evidence, TransportError> {
+        Err(TransportError::Unsupported)
+    }
 }
 
 #[async_trait]
@@ -472,6 +478,14 @@ impl PeerLink for CountingLink {
         self.1[0].fetch_add(1, Ordering::Relaxed);
         self.1[1].fetch_add(batch.len(), Ordering::Relaxed);
         self.0.send(batch).await
+    }
+
+    fn poll_closed(&mut self, _: &mut Context<'_>) -> Poll<TransportError> {
+        Poll::Ready(TransportError::Unsupported)
+    }
+
+    fn disk(&self) -> Result<Option<(GroupId, u64)>, Unsupported> {
+        Err(Unsupported)
     }
 }
 

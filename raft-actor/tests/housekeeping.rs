@@ -18,8 +18,8 @@ use raft_actor::{
     node::Consistency,
     runtime::{Affinity, BlockingWork, BoxFuture, Runtime, SharedRuntime, Timer, sleep},
     status::Comparison,
-    storage::{Findings, LogStorage, Scrubber, StorageError},
-    types::{LogId, LogIndex, Role, Time},
+    storage::{Erasure, Findings, LogStorage, Scrubber, StorageError},
+    types::{LogId, LogIndex, Role, Time, Unsupported},
 };
 use raft_actor_testkit::{
     Chance, Cluster, FaultKind, Faults, MemoryLog, Operation, SimRuntime, Simulation, Workload, seeds,
@@ -93,6 +93,11 @@ impl Runtime for Slow {
 
     fn random(&self) -> u64 {
         self.0.random()
+    }
+
+    fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) -> Result<(), Unsupported> {
+        self.spawn(name, Affinity::Any, task);
+        Err(Unsupported)
     }
 }
 
@@ -533,6 +538,22 @@ impl LogStorage for Disk {
 
     fn scrubber(&self) -> Option<Box<dyn Scrubber>> {
         Some(Box::new(self.clone()))
+    }
+
+    async fn record_applied(&mut self, _: LogId) {}
+
+    async fn last_applied(&mut self) -> Result<LogId, Unsupported> {
+        Err(Unsupported)
+    }
+
+    async fn record_handover(&mut self, _: Vec<u8>) {}
+
+    async fn last_handover(&mut self) -> Result<Vec<u8>, Unsupported> {
+        Err(Unsupported)
+    }
+
+    async fn erase(&mut self, _: Erasure) -> Result<bool, StorageError> {
+        Err(StorageError::Unsupported)
     }
 }
 

@@ -16,8 +16,9 @@ use raft_actor::{
     message::{AppendEntries, Envelope, Message},
     node::Node,
     runtime::{BoxFuture, Runtime, SharedRuntime, sleep},
+    status::Evidence,
     transport::{PeerLink, Transport, TransportError},
-    types::{GroupId, LogId, LogIndex, NodeId, SenderIdentity, Term, Time},
+    types::{GroupId, LogId, LogIndex, NodeId, SenderIdentity, Term, Time, Unsupported},
 };
 use raft_actor_testkit::{MemoryLog, SimRuntime};
 use tokio::sync::SetOnce;
@@ -61,6 +62,10 @@ impl Transport for Others {
             async move { if to == LEADER { *exited.wait().await } else { std::future::pending().await } };
         Ok(Box::new(Link { others: self.clone(), closed: Box::pin(closed) }))
     }
+
+    async fn evidence(&self, _: NodeId, _: &str) -> Result<Evidence, TransportError> {
+        Err(TransportError::Unsupported)
+    }
 }
 
 #[async_trait]
@@ -80,6 +85,10 @@ impl PeerLink for Link {
 
     fn poll_closed(&mut self, task: &mut Context<'_>) -> Poll<TransportError> {
         self.closed.as_mut().poll(task).map(|()| disconnected(LEADER))
+    }
+
+    fn disk(&self) -> Result<Option<(GroupId, u64)>, Unsupported> {
+        Err(Unsupported)
     }
 }
 

@@ -82,7 +82,7 @@ fn a_shutdown_records_the_last_write_without_a_delay() {
         test.cluster.start_with(NodeId(1), machine, vec![(NodeId(1), "node 1".into())]).await.unwrap();
         let (written, _) = test.node(1).write_with_id(5).await.unwrap();
         test.node(1).shutdown().await;
-        assert!(test.cluster.log(NodeId(1)).last_applied().await >= written);
+        assert!(test.cluster.log(NodeId(1)).last_applied().await.unwrap() >= written);
     });
 }
 

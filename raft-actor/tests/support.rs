@@ -15,8 +15,8 @@ use raft_actor::{
     node::{Node, NodeBuilder},
     runtime::SharedRuntime,
     state_machine::{BatchStateMachine, Position, StateMachine, StateMachineError},
-    storage::{LogStorage, Scrubber, SnapshotStorage, StorageError},
-    types::{GroupId, LogId, LogIndex, NodeId, SenderIdentity},
+    storage::{Erasure, LogStorage, Scrubber, SnapshotStorage, StorageError},
+    types::{GroupId, LogId, LogIndex, NodeId, SenderIdentity, Unsupported},
 };
 use raft_actor_testkit::{Cluster, MemoryLog, MemorySnapshots, Network, SimNode, SimRuntime};
 
@@ -264,6 +264,22 @@ where
     async fn purge(&mut self, through: LogId) -> Result<(), StorageError> {
         self.log.purge(through).await
     }
+
+    async fn record_applied(&mut self, _: LogId) {}
+
+    async fn last_applied(&mut self) -> Result<LogId, Unsupported> {
+        Err(Unsupported)
+    }
+
+    async fn record_handover(&mut self, _: Vec<u8>) {}
+
+    async fn last_handover(&mut self) -> Result<Vec<u8>, Unsupported> {
+        Err(Unsupported)
+    }
+
+    async fn erase(&mut self, _: Erasure) -> Result<bool, StorageError> {
+        Err(StorageError::Unsupported)
+    }
 }
 
 /// Delays the calls of a snapshot storage, or makes them fail.
@@ -322,6 +338,10 @@ impl<H: SnapshotHooks> SnapshotStorage for HookedSnapshots<H> {
 
     fn scrubber(&self) -> Option<Box<dyn Scrubber>> {
         self.1.scrubber()
+    }
+
+    async fn erase(&self) -> Result<(), StorageError> {
+        Err(StorageError::Unsupported)
     }
 }
 

@@ -12,6 +12,7 @@ use async_trait::async_trait;
 use raft_actor::{
     Client, ClientConfig, GroupId, Groups, Position, Sessions, StateMachine,
     runtime::TokioRuntime,
+    status::Evidence,
     transport::{PeerLink, Transport, TransportError},
     types::NodeId,
 };
@@ -52,6 +53,10 @@ impl Transport for Counting {
     ) -> Result<Box<dyn PeerLink>, TransportError> {
         self.opened[1].fetch_add(1, Ordering::Relaxed);
         self.transport.connect_for_elections(peer, address).await
+    }
+
+    async fn evidence(&self, _: NodeId, _: &str) -> Result<Evidence, TransportError> {
+        Err(TransportError::Unsupported)
     }
 }
 

@@ -24,7 +24,7 @@ fn open(disk: &SimulatedDisk, is_shared: bool) -> (Box<dyn LogStorage>, LogId) {
     } else {
         Box::new(support::open(disk).unwrap().0)
     };
-    let last = block_on(log.last_applied());
+    let last = block_on(log.last_applied()).unwrap();
     (log, last)
 }
 
@@ -61,7 +61,7 @@ fn a_failed_record_leaves_the_log_usable() {
         let (mut log, _) = open(&disk, is_shared);
         disk.fail_once(0, ErrorKind::Other);
         block_on(log.record_applied(SECOND));
-        assert_eq!(block_on(log.last_applied()), FIRST);
+        assert_eq!(block_on(log.last_applied()).unwrap(), FIRST);
         block_on(log.write(&[vote(4, 1)])).unwrap();
     }
 }
@@ -89,7 +89,7 @@ fn the_record_has_the_documented_bytes() {
 fn the_handover_survives_later_records_and_counts_as_missing_if_it_is_damaged() {
     for is_shared in [false, true] {
         let (disk, path) = with_record(is_shared);
-        let handover = || block_on(open(&disk, is_shared).0.last_handover());
+        let handover = || block_on(open(&disk, is_shared).0.last_handover()).unwrap();
         assert_eq!(handover(), b"");
         let (mut log, _) = open(&disk, is_shared);
         block_on(log.record_handover(b"a longer one".to_vec()));
@@ -143,7 +143,7 @@ fn a_log_that_loses_its_record_keeps_a_copy_and_warns_until_that_is_deleted() {
         drop((log, scrubber));
 
         let (mut log, mut scrubber) = start();
-        assert_eq!(block_on(log.last_applied()), LogId::ZERO);
+        assert_eq!(block_on(log.last_applied()).unwrap(), LogId::ZERO);
         block_on(log.write(&[LogWrite { truncate_from: Some(id.index), ..LogWrite::default() }])).unwrap();
         let copy = data.path().join(if is_shared { "wal/lost-1" } else { "raft/lost-1" });
         let warning = scrubber.check(0).unwrap().warning.unwrap();

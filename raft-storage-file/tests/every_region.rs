@@ -17,8 +17,8 @@ use raft_actor::{
     error::StartError,
     node::recovery::{ClusterRecovery, RecoveryError},
     runtime::{Runtime, sleep},
-    storage::{GroupStorage, LogStorage, StorageError},
-    types::{LogId, LogIndex},
+    storage::{Erasure, GroupStorage, LogStorage, StorageError},
+    types::{LogId, LogIndex, Unsupported},
 };
 use raft_actor_testkit::{Network, SimRuntime, seeds};
 use raft_storage_file::{
@@ -88,8 +88,18 @@ impl LogStorage for Blocking {
         block_on(self.0.record_applied(last));
     }
 
-    async fn last_applied(&mut self) -> LogId {
+    async fn last_applied(&mut self) -> Result<LogId, Unsupported> {
         block_on(self.0.last_applied())
+    }
+
+    async fn record_handover(&mut self, _: Vec<u8>) {}
+
+    async fn last_handover(&mut self) -> Result<Vec<u8>, Unsupported> {
+        Err(Unsupported)
+    }
+
+    async fn erase(&mut self, _: Erasure) -> Result<bool, StorageError> {
+        Err(StorageError::Unsupported)
     }
 }
 

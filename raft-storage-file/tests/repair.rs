@@ -274,7 +274,7 @@ fn applied_in_one_segment() -> SimulatedDisk {
     block_on(log.write(&[vote(1, 3)])).unwrap();
     (1..=LAST).for_each(|index| block_on(log.write(&[append(vec![command(index, 1, 5001)])])).unwrap());
     block_on(log.record_applied(LogId::new(Term(1), LogIndex(LAST))));
-    assert_eq!(block_on(log.last_applied()).index.0, LAST);
+    assert_eq!(block_on(log.last_applied()).unwrap().index.0, LAST);
     disk.crash(Unflushed::Kept)
 }
 

@@ -12,8 +12,8 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
 use raft_actor::{
     entry::{Entries, LogState, LogWrite},
-    storage::{GroupStorage, LogStorage, StorageError, Storages},
-    types::{GroupId, LogId, LogIndex},
+    storage::{Erasure, GroupStorage, LogStorage, StorageError, Storages},
+    types::{GroupId, LogId, LogIndex, Unsupported},
 };
 use raft_actor_testkit::suite::log_storage;
 use raft_storage_file::{Options, SharedGroupStorage, disk::Disk, simulated_disk::SimulatedDisk};
@@ -143,6 +143,22 @@ impl LogStorage for WithNeighbour {
     async fn purge(&mut self, through: LogId) -> Result<(), StorageError> {
         self.0.log(1).purge(through).await
     }
+
+    async fn record_applied(&mut self, _: LogId) {}
+
+    async fn last_applied(&mut self) -> Result<LogId, Unsupported> {
+        Err(Unsupported)
+    }
+
+    async fn record_handover(&mut self, _: Vec<u8>) {}
+
+    async fn last_handover(&mut self) -> Result<Vec<u8>, Unsupported> {
+        Err(Unsupported)
+    }
+
+    async fn erase(&mut self, _: Erasure) -> Result<bool, StorageError> {
+        Err(StorageError::Unsupported)
+    }
 }
 
 #[test]
@@ -156,7 +172,7 @@ fn a_group_follows_the_contract() {
             WithNeighbour(node)
         }
     };
-    let unforwarded = ["record_applied", "last_applied", "last_handover", "scrubber", "erase"];
+    let unforwarded = ["last_applied", "last_handover", "scrubber", "erase"];
     let omitted = unforwarded.map(|method| format!("LogStorage::{method}"));
     log_storage::check_strict(fresh, |future| block_on(future), &omitted.each_ref().map(String::as_str));
 }

@@ -10,7 +10,7 @@ use std::{
 
 use async_trait::async_trait;
 use raft_actor::{
-    LogId, LogIndex,
+    LogId, LogIndex, Unsupported,
     entry::{Entries, LogState, LogWrite},
     storage::{Erasure, LogStorage, Scrubber, StorageError},
 };
@@ -49,7 +49,7 @@ impl<L: LogStorage> LogStorage for Measured<L> {
         self.log.record_handover(bytes).await;
     }
 
-    async fn last_handover(&mut self) -> Vec<u8> {
+    async fn last_handover(&mut self) -> Result<Vec<u8>, Unsupported> {
         self.log.last_handover().await
     }
 
@@ -57,7 +57,7 @@ impl<L: LogStorage> LogStorage for Measured<L> {
         self.log.record_applied(last).await;
     }
 
-    async fn last_applied(&mut self) -> LogId {
+    async fn last_applied(&mut self) -> Result<LogId, Unsupported> {
         self.log.last_applied().await
     }
 

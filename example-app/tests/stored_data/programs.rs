@@ -153,7 +153,7 @@ async fn the_fourth_store_opens_with_its_last_applied_entry() {
     let identity = Identity { cluster_id: ClusterId(1), node_id: NodeId(1) };
     let mut log = FileLog::open(data.path(), identity).unwrap();
     log.recover().await.unwrap();
-    assert_eq!(log.last_applied().await, LogId::new(Term(2), LogIndex(35)));
+    assert_eq!(log.last_applied().await.unwrap(), LogId::new(Term(2), LogIndex(35)));
     assert!(open(&files, 0, &[""]) == open(&files, 3, &[""]));
 }
 

@@ -91,14 +91,14 @@ impl LogStore {
     }
 
     /// The node survives the inner error.
-    async fn erase(&mut self, step: Erasure) -> Result<Result<bool, String>, StorageError> {
+    async fn erase(&mut self, step: Erasure) -> Result<Result<bool, StorageError>, StorageError> {
         self.store().await?;
         if self.is_full {
-            return Ok(Err("the disk is full".to_owned()));
+            return Ok(Err(StorageError::Refused("the disk is full".to_owned())));
         }
         match self.storage.erase(step).await {
-            Err(StorageError::Contract(reason)) => Ok(Err(reason)),
-            Err(error) if error.is_no_space() => Ok(Err(error.to_string())),
+            Err(error @ (StorageError::Contract(_) | StorageError::Unsupported)) => Ok(Err(error)),
+            Err(error) if error.is_no_space() => Ok(Err(error)),
             result => result.map(Ok),
         }
     }

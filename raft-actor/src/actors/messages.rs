@@ -32,7 +32,7 @@ use crate::{
     state_machine::SharedMonitor,
     state_machine::execution::{RunOrder, RunResult},
     state_machine::{DatabaseMonitor, digest::FieldSums},
-    status::{StateDigest, Status, missing::MissingMethods},
+    status::{StateDigest, Status},
     storage::{Erasure, Findings, StorageError},
     types::{ClusterTime, LogId, LogIndex, NodeId, SenderIdentity, Term, Time},
 };
@@ -269,7 +269,7 @@ pub(crate) enum ToLogStore {
     /// See `LogStorage::record_applied`.
     RecordApplied(LogId),
     /// See `LogStorage::erase`.
-    Erase(Erasure, oneshot::Sender<Result<bool, String>>),
+    Erase(Erasure, oneshot::Sender<Result<bool, StorageError>>),
     Stop,
 }
 
@@ -404,7 +404,7 @@ pub(crate) enum ToSnapshotter {
     /// Delete all snapshots except the newest one and these.
     Retain(Vec<u64>),
     /// Remove the remains of deleted snapshots.
-    Erase(Arc<MissingMethods>, oneshot::Sender<Result<(), StorageError>>),
+    Erase(oneshot::Sender<Result<(), StorageError>>),
     Stop,
 }
 

@@ -151,10 +151,11 @@ impl Replicator {
     /// An outdated address can take a timeout to fail, so another task waits for it.
     fn probe(&self, address: String, context: &Context<ToReplicator>) {
         let (transport, consensus, peer) = (self.transport.clone(), self.consensus.clone(), self.route.to);
-        let disk = if let Connection::Open { link, .. } = &self.connection { link.disk() } else { None };
+        let disk =
+            if let Connection::Open { link, .. } = &self.connection { link.known_disk() } else { None };
         let probe = async move {
             let opened = transport.connect_for_elections(peer, &address).await;
-            if !opened.is_ok_and(|link| disk.is_none() || link.disk() == disk) {
+            if !opened.is_ok_and(|link| disk.is_none() || link.known_disk() == disk) {
                 consensus.send(ToConsensus::ProbeFailed { peer, address });
             }
         };
@@ -232,7 +233,7 @@ impl Replicator {
 
 /// Returns the incarnation that the peer has reported, if it is that of this group.
 fn disk_in(group: GroupId, link: &dyn PeerLink) -> Option<u64> {
-    link.disk().filter(|disk| disk.0 == group).map(|disk| disk.1)
+    link.known_disk().filter(|disk| disk.0 == group).map(|disk| disk.1)
 }
 
 impl Actor for Replicator {
@@ -293,7 +294,7 @@ impl Actor for Replicator {
     fn poll_event(&mut self, task: &mut TaskContext<'_>) -> Poll<()> {
         match &mut self.connection {
             Connection::Open { link, closed_by_peer, .. } => {
-                link.poll_closed(task).map(|error| *closed_by_peer = Some(error))
+                link.poll_known_closed(task).map(|error| *closed_by_peer = Some(error))
             }
             Connection::New | Connection::Broken { .. } => Poll::Pending,
         }

@@ -79,9 +79,7 @@ impl Snapshotter {
                 self.consensus.send(Input::SnapshotReceived { id: snapshot.id }.into());
             }
             ToSnapshotter::Retain(ids) => self.storage.retain(&ids).await?,
-            ToSnapshotter::Erase(missing, reply) => {
-                drop(reply.send(missing.watch(|| self.storage.erase()).await));
-            }
+            ToSnapshotter::Erase(reply) => drop(reply.send(self.storage.erase().await)),
             ToSnapshotter::Stop => context.stop(),
         }
         Ok(())

@@ -52,8 +52,10 @@ impl Archiver {
         let runtime: SharedRuntime = node.0.0.runtime.clone();
         let state = Mutex::new(State::new(interval, schedule.grace(), runtime.unix_time().as_secs()));
         let archiver = Arc::new(Archiver { node, runtime: runtime.clone(), cluster, schedule, state });
-        runtime.spawn_apart("log archive", Box::pin(upload::run(archiver.clone(), files.clone(), guard)));
-        runtime.spawn_apart("time marks", Box::pin(archiver.clone().watch()));
+        // The tasks also run where they get no thread of their own.
+        let _ =
+            runtime.spawn_apart("log archive", Box::pin(upload::run(archiver.clone(), files.clone(), guard)));
+        let _ = runtime.spawn_apart("time marks", Box::pin(archiver.clone().watch()));
         Some(archiver)
     }
 

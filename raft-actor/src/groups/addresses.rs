@@ -68,7 +68,7 @@ impl Addresses {
         address: &str,
         link: &dyn PeerLink,
     ) -> Result<(), TransportError> {
-        let (group, disk) = link.disk().unzip();
+        let (group, disk) = link.known_disk().unzip();
         let expected =
             self.groups.upgrade().and_then(|it| it.expected_disk(group.unwrap_or(GroupId(0)), peer));
         expected.map_or(Ok(()), |expected| expected.check(peer, address, disk))

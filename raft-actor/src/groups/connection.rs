@@ -160,6 +160,7 @@ impl State {
                 address: address.clone(),
                 source: source.to_string().into(),
             },
+            Some(TransportError::Unsupported) => TransportError::Unsupported,
             None => TransportError::Unreachable {
                 peer: NodeId(0),
                 address: self.address.clone(),
@@ -186,7 +187,7 @@ async fn run(
         let error = match opened {
             Ok((link, address)) => {
                 connection.0.lock().address.clone_from(&address);
-                connection.0.lock().disk = link.disk();
+                connection.0.lock().disk = link.known_disk();
                 tracing::info!(%node, %peer, %address, ?channel, "connected");
                 failure_logged = false;
                 let check = |link: &dyn PeerLink| addresses.check(peer, &address, link);
@@ -264,7 +265,7 @@ impl Connection {
                     timer.reset(runtime.now().after(CHECK_EVERY));
                     return Poll::Ready(Ok(Some(Vec::new())));
                 }
-                link.poll_closed(context).map(Err)
+                link.poll_known_closed(context).map(Err)
             });
             let Some(full) = next.await? else { return Ok(()) };
             full.into_iter().for_each(Waker::wake);

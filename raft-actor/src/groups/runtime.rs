@@ -4,7 +4,7 @@ use tracing::{Instrument, Span};
 
 use crate::{
     runtime::{Affinity, BlockingWork, BoxFuture, Runtime, SharedRuntime, Timer},
-    types::{GroupId, Time},
+    types::{GroupId, Time, Unsupported},
 };
 
 pub(super) struct GroupRuntime {
@@ -24,8 +24,8 @@ impl Runtime for GroupRuntime {
         self.runtime.spawn(name, place, task);
     }
 
-    fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) {
-        self.runtime.spawn_apart(name, Box::pin(task.instrument(self.span.clone())));
+    fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) -> Result<(), Unsupported> {
+        self.runtime.spawn_apart(name, Box::pin(task.instrument(self.span.clone())))
     }
 
     fn blocking(&self, name: &'static str, work: BlockingWork) -> BoxFuture<'static, ()> {

@@ -18,7 +18,7 @@ use crate::{
     runtime::SharedRuntime,
     status::Evidence,
     transport::{PeerLink, Transport, TransportError},
-    types::{GroupId, NodeId},
+    types::{GroupId, NodeId, Unsupported},
 };
 
 /// The connections that all groups share.
@@ -110,8 +110,8 @@ impl PeerLink for GroupLink {
         Some(&self.address)
     }
 
-    fn disk(&self) -> Option<(GroupId, u64)> {
-        self.disk
+    fn disk(&self) -> Result<Option<(GroupId, u64)>, Unsupported> {
+        Ok(self.disk)
     }
 }
 

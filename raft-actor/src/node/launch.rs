@@ -45,7 +45,7 @@ use crate::{
     shutdown::{ActorGuard, ShutdownState},
     state_machine::{DeadlineMeter, MachineType, SharedMonitor, build_id},
     status::missing::{Method, MissingMethods},
-    storage::{Erasure, LogStorage, SnapshotStorage},
+    storage::{LogStorage, SnapshotStorage},
     transport::Transport,
     types::{GroupId, HardState, LogId, LogIndex, NodeId, Term},
 };
@@ -116,7 +116,7 @@ impl Parts {
         self.config.validate()?;
         let reservation = self.groups.clone().map(|groups| groups.reserve(self.group)).transpose()?;
         let mut storage = self.storage.take().ok_or(StartError::Missing { part: "storage" })?;
-        let transport = self.probe_parts(&mut *storage)?;
+        let transport = self.take_transport()?;
         let &MachineType { is_witness, application_part, needs_creation, .. } = state_machine.machine_type();
         let runtime = self.runtime.take().map_or_else(default_runtime, Ok)?;
         let (snapshots, repairs) = (self.snapshots.clone(), self.config.self_repair);
@@ -124,7 +124,8 @@ impl Parts {
         let restoration = self.restoration(&*state_machine, cluster.clone());
         let recovered =
             recover(&mut *storage, snapshots.as_deref(), state_machine, restoration, repairs, &*runtime);
-        let recovered = self.missing.watch(|| recovered).await?;
+        let recovered = recovered.await?;
+        let applied = self.missing.or_default(Method::LastApplied, recovered.applied);
         self.missing.add_if(recovered.log.incarnation == 0, Method::Incarnation);
         let Recovered {
             state_machine, log: mut state, snapshot, contained, is_durable, has_lost_state, ..
@@ -148,7 +149,7 @@ impl Parts {
             return Err(StartError::Membership(MembershipError::ZeroNodeId));
         }
         let (id, config) = (self.id, self.config.clone());
-        let handover = self.missing.watch(|| storage.last_handover()).await;
+        let handover = self.missing.or_default(Method::LastHandover, storage.last_handover().await);
         let mut raft = Raft::new(id, &config, runtime.random(), runtime.now(), state, Membership::default())
             .guarding_bootstrap()
             .with_election_timer();
@@ -169,7 +170,7 @@ impl Parts {
         } else if is_durable {
             raft = raft.with_applied(contained.last.index);
         }
-        raft = raft.with_unix_time(runtime.unix_time()).with_last_applied(recovered.applied);
+        raft = raft.with_unix_time(runtime.unix_time()).with_last_applied(applied);
         raft = raft.with_handover(&handover).with_first_snapshot(application_part, needs_creation);
         raft = raft.with_executor(state_machine.executes());
         raft = raft.with_archive(config.archives_log() && reservation.is_none() && !is_witness);
@@ -186,16 +187,13 @@ impl Parts {
         Ok(node)
     }
 
-    /// Finds the missing methods that a start does not call, and returns the transport.
-    fn probe_parts(&mut self, storage: &mut dyn LogStorage) -> Result<Arc<dyn Transport>, StartError> {
+    /// The groups of a process share one transport, and one record of the missing methods.
+    fn take_transport(&mut self) -> Result<Arc<dyn Transport>, StartError> {
         let mut transport = self.transport.take().ok_or(StartError::Missing { part: "transport" })?;
         match &self.groups {
             Some(groups) => self.missing = groups.missing.clone(),
             None => transport = probed(transport, &self.missing),
         }
-        // A future that nobody polls erases nothing.
-        let snapshots = self.snapshots.as_ref();
-        self.missing.probe(|| drop((storage.erase(Erasure::Begin), snapshots.map(|it| it.erase()))));
         Ok(transport)
     }
 

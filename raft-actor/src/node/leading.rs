@@ -84,7 +84,7 @@ impl<S: BatchStateMachine> Node<S> {
             let hold = (!node.config.interrupt_leader_tasks).then(|| node.turns.tasks.hold());
             task(leading).map(|()| drop(hold))
         };
-        self.0.missing.probe(|| self.0.runtime.spawn_apart(name, self.leader_loop(name, task)));
+        self.0.spawn_apart(name, self.leader_loop(name, task));
     }
 
     /// Returns whether a task of the application must not run, because this node is only a copy.

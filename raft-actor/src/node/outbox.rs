@@ -28,7 +28,7 @@ use super::{FeedEvent, Node, Untyped, downcast};
 use crate::{
     actors::messages::Pending,
     error::WriteError,
-    runtime::{BoxFuture, Runtime as _},
+    runtime::BoxFuture,
     state_machine::{BatchStateMachine, FeedView, StateMachineError, outbox_of},
     types::{ShardId, Term},
 };
@@ -86,7 +86,7 @@ impl<S: BatchStateMachine> Node<S> {
 
     fn start_delivery(&self, delivery: Delivery) {
         let (name, delivery) = (delivery.name, self.0.claim_outbox(delivery));
-        self.0.missing.probe(|| self.0.runtime.spawn_apart(name, delivery.run(&self.cast())));
+        self.0.spawn_apart(name, delivery.run(&self.cast()));
     }
 }
 

@@ -1,4 +1,4 @@
-//! Finds the optional methods that a transport and its links lack.
+//! Records the methods that a transport and its links leave out.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -8,7 +8,10 @@ use std::{
 use async_trait::async_trait;
 
 use crate::{
-    status::{Evidence, missing::MissingMethods},
+    status::{
+        Evidence,
+        missing::{Method, MissingMethods},
+    },
     transport::{PeerLink, Transport, TransportError},
     types::NodeId,
 };
@@ -16,8 +19,6 @@ use crate::{
 struct Probed(Arc<dyn Transport>, Arc<MissingMethods>);
 
 pub(crate) fn probed(transport: Arc<dyn Transport>, missing: &Arc<MissingMethods>) -> Arc<dyn Transport> {
-    // A future that nobody polls sends nothing.
-    missing.probe(|| drop(transport.evidence(NodeId(0), "")));
     missing.has_http_transport.store(transport.is_http(), Ordering::Relaxed);
     Arc::new(Probed(transport, missing.clone()))
 }
@@ -26,11 +27,13 @@ pub(crate) fn probed(transport: Arc<dyn Transport>, missing: &Arc<MissingMethods
 impl Transport for Probed {
     async fn connect(&self, peer: NodeId, address: &str) -> Result<Box<dyn PeerLink>, TransportError> {
         let mut link = self.0.connect(peer, address).await?;
-        self.1.probe(|| link.disk());
-        match self.1.probe(|| link.poll_closed(&mut Context::from_waker(Waker::noop()))) {
-            Poll::Ready(error) => Err(error),
-            Poll::Pending => Ok(link),
+        self.1.add_if(link.disk().is_err(), Method::Disk);
+        match link.poll_closed(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(TransportError::Unsupported) => self.1.add_if(true, Method::PollClosed),
+            Poll::Ready(error) => return Err(error),
+            Poll::Pending => {}
         }
+        Ok(link)
     }
 
     async fn connect_for_elections(
@@ -42,6 +45,8 @@ impl Transport for Probed {
     }
 
     async fn evidence(&self, peer: NodeId, address: &str) -> Result<Evidence, TransportError> {
-        self.1.watch(|| self.0.evidence(peer, address)).await
+        let evidence = self.0.evidence(peer, address).await;
+        self.1.add_if(matches!(evidence, Err(TransportError::Unsupported)), Method::Evidence);
+        evidence
     }
 }

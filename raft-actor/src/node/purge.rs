@@ -13,8 +13,8 @@ use crate::{
     error::SnapshotError,
     runtime::{BoxFuture, Runtime as _, sleep},
     state_machine::BatchStateMachine,
-    status::Status,
-    storage::Erasure,
+    status::{Status, missing::Method},
+    storage::{Erasure, StorageError},
     types::{LogIndex, Role},
 };
 
@@ -63,8 +63,14 @@ pub(super) fn erase_purged(node: Node<Untyped>) -> BoxFuture<'static, Result<(),
         erase(&node, Erasure::Finish).await?;
         let Some(snapshotter) = &node.0.snapshotter else { return Ok(()) };
         let (reply, result) = oneshot::channel();
-        snapshotter.send(ToSnapshotter::Erase(node.0.missing.clone(), reply));
-        result.await.map_err(|_| STOPPED)?.map_err(|error| format!("cannot erase old snapshots: {error}"))
+        snapshotter.send(ToSnapshotter::Erase(reply));
+        match result.await.map_err(|_| STOPPED)? {
+            Ok(()) => {}
+            // The purge warns about each node whose status names this method.
+            Err(StorageError::Unsupported) => node.0.missing.add_if(true, Method::SnapshotErase),
+            Err(error) => return Err(format!("cannot erase old snapshots: {error}")),
+        }
+        Ok(())
     })
 }
 
@@ -73,7 +79,7 @@ impl<S: BatchStateMachine> Node<S> {
     /// a snapshot, and can't replay the log. This is public only for `raft-service`.
     #[doc(hidden)]
     pub fn compact_first_entry(&self, done: Box<dyn FnOnce() + Send>) {
-        self.0.runtime.spawn_apart("first entry", compact_first_entry(self.cast(), done));
+        self.0.spawn_apart("first entry", compact_first_entry(self.cast(), done));
     }
 }
 
@@ -94,11 +100,19 @@ async fn erase(node: &Node<Untyped>, step: Erasure) -> Result<(), String> {
     loop {
         let (reply, result) = oneshot::channel();
         node.0.log_store.send(ToLogStore::Erase(step, reply));
-        let result = result.await.map_err(|_| STOPPED)?;
-        if !result.map_err(|reason| format!("cannot erase the files of the log: {reason}"))? {
-            return Ok(());
+        match result.await.map_err(|_| STOPPED)? {
+            Ok(true) => sleep(&node.0.runtime, PAUSE).await,
+            Ok(false) => return Ok(()),
+            // The compaction of the log needs no help from the storage.
+            Err(StorageError::Unsupported) if step == Erasure::Begin => return Ok(()),
+            Err(StorageError::Unsupported) => {
+                node.0.missing.add_if(true, Method::LogErase);
+                return Err(
+                    "cannot erase the files of the log: `LogStorage::erase` is not implemented".into()
+                );
+            }
+            Err(error) => return Err(format!("cannot erase the files of the log: {error}")),
         }
-        sleep(&node.0.runtime, PAUSE).await;
     }
 }
 

@@ -88,7 +88,7 @@ impl<'a> ClusterRecovery<'a> {
         if (state.last() == LogId::ZERO && snapshot.is_none()) || has_yielded {
             return Err(RecoveryError::Empty);
         }
-        let applied: LogId = log.last_applied().await;
+        let applied: LogId = log.last_applied().await.unwrap_or_default();
         Ok(ClusterRecovery { log, state, snapshot, applied, unix_time: system_unix_time() })
     }
 

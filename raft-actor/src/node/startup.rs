@@ -15,7 +15,7 @@ use crate::{
         position_record,
     },
     storage::{LogStorage, SnapshotStorage, StorageError},
-    types::{LogId, LogIndex},
+    types::{LogId, LogIndex, Unsupported},
 };
 
 /// The stored data of a node when it starts.
@@ -27,7 +27,7 @@ pub(super) struct Recovered {
     /// Describes the entries that the state contains, like those of a snapshot.
     pub(super) contained: SnapshotMeta,
     /// See [`LogStorage::last_applied`].
-    pub(super) applied: LogId,
+    pub(super) applied: Result<LogId, Unsupported>,
     /// Whether the state machine stores its state itself.
     pub(super) is_durable: bool,
     /// Whether neither the state nor the newest snapshot can continue with the entries in the log.
@@ -109,7 +109,7 @@ pub(super) async fn recover(
     }
     has_lost_state |= refuse_damaged_alone(&mut *state_machine, &state, newest.as_ref())?;
     exclude_older_releases(log, &state, newest.as_ref()).await?;
-    let applied: LogId = last_applied(log, &mut state).await?;
+    let applied = last_applied(log, &mut state).await?;
     Ok(Recovered {
         state_machine,
         log: state,
@@ -177,8 +177,12 @@ impl io::Read for WatchedReader {
 
 /// Returns the record of the last applied entry. A node applies only flushed entries, so it fences itself if
 /// its log ends before that entry.
-async fn last_applied(log: &mut dyn LogStorage, state: &mut LogState) -> Result<LogId, StorageError> {
-    let (applied, last): (LogId, LogId) = (log.last_applied().await, state.last());
+async fn last_applied(
+    log: &mut dyn LogStorage,
+    state: &mut LogState,
+) -> Result<Result<LogId, Unsupported>, StorageError> {
+    let Ok(applied) = log.last_applied().await else { return Ok(Err(Unsupported)) };
+    let last: LogId = state.last();
     if applied == LogId::ZERO {
         // The storage can allocate the record now. The disk may be full when the node needs it.
         log.record_applied(applied).await;
@@ -193,7 +197,7 @@ async fn last_applied(log: &mut dyn LogStorage, state: &mut LogState) -> Result<
         log.write(&[LogWrite { hard_state: Some(fenced), ..LogWrite::default() }]).await?;
         state.hard_state = fenced;
     }
-    Ok(applied)
+    Ok(Ok(applied))
 }
 
 /// Returns the stored records.

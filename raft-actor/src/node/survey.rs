@@ -109,7 +109,7 @@ impl Survey {
                     }
                     Ok(Some(Err(error))) => {
                         responses.is_stranger |= error.is_not_a_member(self.node);
-                        responses.has_reached_default |= error.is_unsupported();
+                        responses.has_unsupported_request |= error.is_unsupported();
                         responses.errors.insert(peer, error.to_string());
                     }
                     _ => _ = responses.errors.insert(peer, format!("node {peer} does not respond")),
@@ -189,14 +189,14 @@ pub(crate) struct Responses {
     errors: BTreeMap<NodeId, String>,
     /// Whether a peer follows a leader whose cluster lacks this node.
     pub(super) is_stranger: bool,
-    /// Whether a request has reached the default of [`Transport::evidence`].
-    has_reached_default: bool,
+    /// Whether the transport has refused a request, because it leaves out [`Transport::evidence`].
+    has_unsupported_request: bool,
 }
 
 impl Responses {
     /// Returns whether the transport can't ask any node. A `Service` also asks over HTTP.
     pub(crate) fn is_unsupported(&self) -> bool {
-        self.has_reached_default && self.nodes.is_empty()
+        self.has_unsupported_request && self.nodes.is_empty()
     }
 
     /// Returns the response of each process with this id.
@@ -348,8 +348,8 @@ mod tests {
 
     #[test]
     fn a_survey_is_unsupported_only_if_no_node_has_responded() {
-        assert!(Responses { has_reached_default: true, ..Responses::default() }.is_unsupported());
-        assert!(!Responses { has_reached_default: true, ..responses(|_, _| ()) }.is_unsupported());
+        assert!(Responses { has_unsupported_request: true, ..Responses::default() }.is_unsupported());
+        assert!(!Responses { has_unsupported_request: true, ..responses(|_, _| ()) }.is_unsupported());
     }
 
     #[test]

@@ -18,7 +18,7 @@ use super::{
     blocking::{Workers, runtime_for_own_thread},
     clock::Clock,
 };
-use crate::types::Time;
+use crate::types::{Time, Unsupported};
 
 /// Runs tasks on actix arbiters. This is the default runtime.
 ///
@@ -119,7 +119,7 @@ impl Runtime for ActixRuntime {
     }
 
     /// Gives the task an arbiter of its own, which also runs the tasks that it spawns.
-    fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) {
+    fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) -> Result<(), Unsupported> {
         // Only a thread of the actix system can start an arbiter.
         let start = async move {
             match own_arbiter() {
@@ -136,6 +136,7 @@ impl Runtime for ActixRuntime {
             }
         };
         self.spawn(name, Affinity::Any, Box::pin(start));
+        Ok(())
     }
 
     fn blocking(&self, _name: &'static str, work: BlockingWork) -> BoxFuture<'static, ()> {

@@ -26,10 +26,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use crate::{
-    status::missing::Method,
-    types::{GroupId, Time},
-};
+use crate::types::{GroupId, Time, Unsupported};
 
 #[cfg(feature = "actix")]
 pub use self::actix::ActixRuntime;
@@ -78,12 +75,11 @@ pub trait Runtime: Send + Sync + 'static {
 
     /// Runs a task of the application, which may block its thread without delaying any other task.
     ///
-    /// Default: [`Runtime::spawn`], so that a blocking task stalls the actors. Implement this method in your
-    /// own runtime, and forward it in a wrapper.
-    fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) {
-        Method::SpawnApart.is_default();
-        self.spawn(name, Affinity::Any, task);
-    }
+    /// # Errors
+    ///
+    /// A runtime without threads for this passes the task to [`Runtime::spawn`], and returns [`Unsupported`].
+    /// A blocking task then stalls the actors.
+    fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) -> Result<(), Unsupported>;
 
     /// Runs `work` on a thread that it may block. The work starts immediately, and continues if the returned
     /// future is dropped. The future completes when the work has ended, or when the runtime has dropped it.
@@ -123,8 +119,8 @@ impl<R: Runtime + ?Sized> Runtime for Arc<R> {
         (**self).spawn(name, place, task);
     }
 
-    fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) {
-        (**self).spawn_apart(name, task);
+    fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) -> Result<(), Unsupported> {
+        (**self).spawn_apart(name, task)
     }
 
     fn blocking(&self, name: &'static str, work: BlockingWork) -> BoxFuture<'static, ()> {

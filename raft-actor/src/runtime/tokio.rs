@@ -21,7 +21,7 @@ use super::{
     blocking::{Workers, runtime_for_own_thread},
     clock::Clock,
 };
-use crate::types::Time;
+use crate::types::{Time, Unsupported};
 
 /// Runs tasks on tokio.
 ///
@@ -140,7 +140,7 @@ impl Runtime for TokioRuntime {
 
     /// With [`TokioRuntime::owned`], the task gets a thread of its own, which also runs the tasks that it
     /// spawns. Otherwise, it runs on the blocking threads of your runtime, and spawns tasks on that runtime.
-    fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) {
+    fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) -> Result<(), Unsupported> {
         if !self._threads.is_empty()
             && let Ok((handle, stop)) = own_thread(self.handles.len())
         {
@@ -151,6 +151,7 @@ impl Runtime for TokioRuntime {
         } else {
             self.spawn(name, Affinity::Any, Box::pin(poll_on_workers(self.workers.clone(), task)));
         }
+        Ok(())
     }
 
     fn blocking(&self, _name: &'static str, work: BlockingWork) -> BoxFuture<'static, ()> {

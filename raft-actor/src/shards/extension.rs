@@ -122,7 +122,7 @@ impl Extension for ShardExtension {
             const STOPPED: &str = "the node has stopped";
             let (router, storage) = self.source.upgrade().zip(self.storage.upgrade()).ok_or(STOPPED)?;
             let groups = on_worker(router.runtime(), "storage", move || storage.stored_groups()).await;
-            groups.ok_or(STOPPED)?.map_err(|error| error.to_string())
+            groups.ok_or(STOPPED)?.map_err(|error| format!("`GroupStorage::stored_groups` fails: {error}"))
         })
     }
 

@@ -36,6 +36,7 @@ use crate::{
     runtime::{Affinity, BoxFuture, until},
     sessions::{SessionCommand, SessionOutput},
     state_machine::StateMachineError,
+    status::missing::Method,
     storage::{GroupStorage, StorageError},
     types::{ClusterId, GroupId, NodeId, ShardId},
 };
@@ -401,7 +402,7 @@ impl Parts {
     async fn start_tasks(self, application: &'static dyn Application) -> Started {
         let Parts { groups, storage, config, initial_groups, shards, joins, backup } = self;
         if config.self_repair {
-            groups.missing().probe(|| storage.protect_replicas(&[]));
+            groups.missing().or_default(Method::ProtectReplicas, storage.protect_replicas(&[]));
         }
         let open = || with_storage(&groups, storage.clone(), MAP_GROUP, MapMachine::default());
         let mut builder = match open().await {

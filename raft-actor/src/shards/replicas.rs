@@ -160,7 +160,9 @@ impl Replicas {
             |group: &DataGroup| group.members.contains(&router.groups.id()) || group.members.is_empty();
         if router.config.self_repair {
             let elsewhere = map.groups.iter().filter(|(_, group)| !runs_here(group)).map(|(id, _)| id);
-            self.storage.protect_replicas(&Vec::from_iter(elsewhere.chain(&map.former_groups).copied()));
+            // The start has already recorded whether the storage supports this.
+            let _ =
+                self.storage.protect_replicas(&Vec::from_iter(elsewhere.chain(&map.former_groups).copied()));
         }
         // The process outlives a failed group, so no service manager would start that group again.
         for (id, replica) in router.replicas.all() {

@@ -1,15 +1,12 @@
-//! Finds the optional methods that a storage, a transport or a runtime lacks, so that no loss is silent.
-//!
-//! The default of such a method calls [`Method::is_default`]. This also sees through an application's
-//! wrapper, and needs no declaration that an existing part would lack.
+//! The methods that a storage, a transport or a runtime leaves out. The status names them, so that no loss of
+//! a feature is silent.
 
 use std::{
-    cell::Cell,
     collections::BTreeSet,
-    future::poll_fn,
-    pin::pin,
     sync::atomic::{AtomicBool, AtomicU32, Ordering},
 };
+
+use crate::types::Unsupported;
 
 macro_rules! methods {
     ($($method:ident $name:literal $feature:literal,)*) => {
@@ -22,7 +19,6 @@ macro_rules! methods {
 
 methods! {
     Incarnation "LogState::incarnation" "the detection of a lost disk",
-    RecordApplied "LogStorage::record_applied" "local reads after a restart without a leader",
     LastApplied "LogStorage::last_applied" "local reads after a restart without a leader",
     LastHandover "LogStorage::last_handover" "automatic skips after a restart of all nodes",
     LogScrubber "LogStorage::scrubber" "background checks of the log",
@@ -38,18 +34,9 @@ methods! {
     SpawnApart "Runtime::spawn_apart" "leader tasks that block their thread",
 }
 
-thread_local! {
-    /// One bit for each default that has run on this thread.
-    static DEFAULTS: Cell<u32> = const { Cell::new(0) };
-}
-
 impl Method {
     pub fn name(self) -> &'static str {
         METHODS[self as usize].0
-    }
-
-    pub(crate) fn is_default(self) {
-        DEFAULTS.set(DEFAULTS.get() | 1 << self as u32);
     }
 }
 
@@ -62,22 +49,18 @@ pub struct MissingMethods {
 }
 
 impl MissingMethods {
-    pub(crate) fn add_if(&self, is_missing: bool, method: Method) {
+    pub fn add_if(&self, is_missing: bool, method: Method) {
         self.bits.fetch_or(u32::from(is_missing) << method as u32, Ordering::Relaxed);
     }
 
-    /// Adds the defaults that `call` reaches.
-    pub fn probe<T>(&self, call: impl FnOnce() -> T) -> T {
-        let outer = DEFAULTS.take();
-        let result = call();
-        self.bits.fetch_or(DEFAULTS.replace(outer), Ordering::Relaxed);
-        result
+    /// Returns the result of `method`. If it is unsupported, adds the method, and returns an empty value.
+    pub fn or_default<T: Default>(&self, method: Method, result: Result<T, Unsupported>) -> T {
+        self.add_if(result.is_err(), method);
+        result.unwrap_or_default()
     }
 
-    /// Adds the defaults that `call` and its future reach.
-    pub async fn watch<F: Future>(&self, call: impl FnOnce() -> F) -> F::Output {
-        let mut future = pin!(self.probe(call));
-        poll_fn(|task| self.probe(|| future.as_mut().poll(task))).await
+    pub fn contains(&self, method: Method) -> bool {
+        self.bits.load(Ordering::Relaxed) >> method as u32 & 1 == 1
     }
 
     pub fn names(&self) -> BTreeSet<String> {

@@ -4,6 +4,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     io,
     sync::Arc,
+    time::Duration,
 };
 
 use async_trait::async_trait;
@@ -12,8 +13,8 @@ use parking_lot::Mutex;
 
 use raft_actor::{
     entry::{Entries, Entry, LogState, LogWrite, SnapshotMeta, SnapshotView, TermMap},
-    storage::{GroupStorage, LogStorage, SnapshotStorage, StorageError, Storages},
-    types::{GroupId, HardState, LogId, LogIndex},
+    storage::{Erasure, GroupDamage, GroupStorage, LogStorage, SnapshotStorage, StorageError, Storages},
+    types::{GroupId, HardState, LogId, LogIndex, Unsupported},
 };
 
 /// Gives each group a [`MemoryLog`] and [`MemorySnapshots`]. Clones share their contents, so a test can
@@ -38,6 +39,22 @@ impl GroupStorage for MemoryGroupStorage {
     fn remove(&self, group: GroupId) -> Result<(), StorageError> {
         self.0.lock().remove(&group);
         Ok(())
+    }
+
+    fn stored_groups(&self) -> Result<Vec<GroupId>, StorageError> {
+        Err(StorageError::Unsupported)
+    }
+
+    fn protect_replicas(&self, _: &[GroupId]) -> Result<(), Unsupported> {
+        Err(Unsupported)
+    }
+
+    fn damage(&self, _: GroupId) -> Result<Option<GroupDamage>, Unsupported> {
+        Err(Unsupported)
+    }
+
+    fn repair(&self, _: GroupId, _: Duration) -> Result<(), StorageError> {
+        Err(StorageError::Unsupported)
     }
 }
 
@@ -119,16 +136,20 @@ impl LogStorage for MemoryLog {
         self.content.lock().handover = bytes;
     }
 
-    async fn last_handover(&mut self) -> Vec<u8> {
-        self.content.lock().handover.clone()
+    async fn last_handover(&mut self) -> Result<Vec<u8>, Unsupported> {
+        Ok(self.content.lock().handover.clone())
     }
 
     async fn record_applied(&mut self, last: LogId) {
         self.content.lock().applied = last;
     }
 
-    async fn last_applied(&mut self) -> LogId {
-        self.content.lock().applied
+    async fn last_applied(&mut self) -> Result<LogId, Unsupported> {
+        Ok(self.content.lock().applied)
+    }
+
+    async fn erase(&mut self, _: Erasure) -> Result<bool, StorageError> {
+        Err(StorageError::Unsupported)
     }
 }
 
@@ -429,5 +450,9 @@ impl SnapshotStorage for MemorySnapshots {
         let newest = self.all().pop().map(|snapshot| snapshot.id);
         self.content.lock().complete.retain(|id, _| Some(*id) == newest || ids.contains(id));
         Ok(())
+    }
+
+    async fn erase(&self) -> Result<(), StorageError> {
+        Err(StorageError::Unsupported)
     }
 }

@@ -34,7 +34,7 @@ use raft_actor::{
     runtime::{Affinity, SharedRuntime, sleep_until, timeout},
     status::Evidence,
     transport::{Inbox, PeerLink, Transport, TransportError},
-    types::{GroupId, NodeId, Time},
+    types::{GroupId, NodeId, Time, Unsupported},
 };
 
 /// Maximum extra delay of a reordered or duplicated message if no delay is configured.
@@ -512,8 +512,8 @@ impl PeerLink for NetworkLink {
         Poll::Ready(self.unreachable(Lost::Broken))
     }
 
-    fn disk(&self) -> Option<(GroupId, u64)> {
-        self.disk
+    fn disk(&self) -> Result<Option<(GroupId, u64)>, Unsupported> {
+        Ok(self.disk)
     }
 }
 

@@ -23,6 +23,7 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard};
 use raft_actor::{
+    Unsupported,
     runtime::{Affinity, BlockingWork, BoxFuture, Runtime, Timer, sleep},
     types::Time,
 };
@@ -375,6 +376,11 @@ impl Runtime for SimNode {
     fn random(&self) -> u64 {
         self.shared.executor.0.lock().chance.u64(..)
     }
+
+    fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) -> Result<(), Unsupported> {
+        self.spawn(name, Affinity::Any, task);
+        Err(Unsupported)
+    }
 }
 
 impl Runtime for SimRuntime {
@@ -400,6 +406,11 @@ impl Runtime for SimRuntime {
 
     fn random(&self) -> u64 {
         self.main_node.random()
+    }
+
+    fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) -> Result<(), Unsupported> {
+        self.spawn(name, Affinity::Any, task);
+        Err(Unsupported)
     }
 }
 

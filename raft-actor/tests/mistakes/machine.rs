@@ -11,14 +11,14 @@ use std::{
 use async_trait::async_trait;
 use raft_actor::{
     Config, Consistency, GroupId, Groups, Node, NodeId, Position, Queries, ShardId, Sharded, ShardedNode,
-    SnapshotView, StateMachine, StateMachineError,
+    SnapshotView, StateMachine, StateMachineError, Unsupported,
     internal::joining::{Admission, admit, ask_to_join},
     message::Envelope,
     node::AnyNode,
     runtime::{Affinity, Runtime, sleep},
     shards::shard_of,
     status::Evidence,
-    storage::{GroupStorage, StorageError, Storages},
+    storage::{GroupDamage, GroupStorage, StorageError, Storages},
     transport::{Inbox, PeerLink, Transport, TransportError},
 };
 use raft_actor_testkit::{MemoryLog, MemorySnapshots, Network, SimNode};
@@ -272,5 +272,17 @@ impl GroupStorage for Machine {
     fn remove(&self, group: GroupId) -> Result<(), StorageError> {
         self.volume.lock().unwrap().remove(&group);
         Ok(())
+    }
+
+    fn protect_replicas(&self, _: &[GroupId]) -> Result<(), Unsupported> {
+        Err(Unsupported)
+    }
+
+    fn damage(&self, _: GroupId) -> Result<Option<GroupDamage>, Unsupported> {
+        Err(Unsupported)
+    }
+
+    fn repair(&self, _: GroupId, _: Duration) -> Result<(), StorageError> {
+        Err(StorageError::Unsupported)
     }
 }

@@ -14,7 +14,7 @@ use raft_actor::{
     runtime::SharedRuntime,
     status::Evidence,
     transport::{Inbox, PeerLink, Transport, TransportError},
-    types::{GroupId, NodeId},
+    types::{GroupId, NodeId, Unsupported},
 };
 use raft_actor_testkit::{
     Network, SimRuntime,
@@ -56,8 +56,8 @@ impl PeerLink for Planted<Box<dyn PeerLink>> {
         self.0.poll_closed(&mut Context::from_waker(waker))
     }
 
-    fn disk(&self) -> Option<(GroupId, u64)> {
-        self.0.disk().filter(|_| self.1 != "drops the disk")
+    fn disk(&self) -> Result<Option<(GroupId, u64)>, Unsupported> {
+        Ok(self.0.disk()?.filter(|_| self.1 != "drops the disk"))
     }
 }
 

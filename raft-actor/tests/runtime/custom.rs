@@ -12,6 +12,7 @@ use std::{
 };
 
 use raft_actor::{
+    Unsupported,
     runtime::{Affinity, BlockingWork, BoxFuture, Runtime, SharedRuntime, Timer},
     types::Time,
 };
@@ -51,6 +52,11 @@ impl Runtime for Threads {
 
     fn random(&self) -> u64 {
         fastrand::u64(..)
+    }
+
+    fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) -> Result<(), Unsupported> {
+        self.spawn(name, Affinity::Any, task);
+        Err(Unsupported)
     }
 }
 
@@ -144,6 +150,11 @@ impl Runtime for Early {
 
     fn random(&self) -> u64 {
         self.0.random()
+    }
+
+    fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) -> Result<(), Unsupported> {
+        self.spawn(name, Affinity::Any, task);
+        Err(Unsupported)
     }
 }
 

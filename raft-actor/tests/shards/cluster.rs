@@ -21,9 +21,9 @@ use raft_actor::{
     runtime::{Affinity, Runtime, SharedRuntime, sleep, timeout},
     sessions::SessionCommand,
     shards::{MAP_GROUP, MapChange, ShardMap},
-    storage::{GroupStorage, LogStorage, StorageError, Storages},
+    storage::{Erasure, GroupDamage, GroupStorage, LogStorage, StorageError, Storages},
     transport::Inbox,
-    types::{LogId, LogIndex},
+    types::{LogId, LogIndex, Unsupported},
 };
 use raft_actor_testkit::{
     Network, SimNode, SimRuntime,
@@ -79,6 +79,22 @@ impl GroupStorage for Machine {
     fn remove(&self, group: GroupId) -> Result<(), StorageError> {
         self.disks.lock().unwrap().remove(&group);
         Ok(())
+    }
+
+    fn stored_groups(&self) -> Result<Vec<GroupId>, StorageError> {
+        Err(StorageError::Unsupported)
+    }
+
+    fn protect_replicas(&self, _: &[GroupId]) -> Result<(), Unsupported> {
+        Err(Unsupported)
+    }
+
+    fn damage(&self, _: GroupId) -> Result<Option<GroupDamage>, Unsupported> {
+        Err(Unsupported)
+    }
+
+    fn repair(&self, _: GroupId, _: Duration) -> Result<(), StorageError> {
+        Err(StorageError::Unsupported)
     }
 }
 
@@ -338,12 +354,22 @@ impl LogStorage for HangingLog {
         self.log.record_applied(last).await;
     }
 
-    async fn last_applied(&mut self) -> LogId {
+    async fn last_applied(&mut self) -> Result<LogId, Unsupported> {
         self.log.last_applied().await
     }
 
     async fn purge(&mut self, through: LogId) -> Result<(), StorageError> {
         self.log.purge(through).await
+    }
+
+    async fn record_handover(&mut self, _: Vec<u8>) {}
+
+    async fn last_handover(&mut self) -> Result<Vec<u8>, Unsupported> {
+        Err(Unsupported)
+    }
+
+    async fn erase(&mut self, _: Erasure) -> Result<bool, StorageError> {
+        Err(StorageError::Unsupported)
     }
 }
 

@@ -9,6 +9,7 @@ use std::{
 };
 
 use raft_actor::{
+    Unsupported,
     runtime::{Affinity, BlockingWork, BoxFuture, Runtime, SharedRuntime, Timer},
     types::Time,
 };
@@ -39,5 +40,10 @@ impl Runtime for Skewed {
 
     fn random(&self) -> u64 {
         self.0.random()
+    }
+
+    fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) -> Result<(), Unsupported> {
+        self.spawn(name, Affinity::Any, task);
+        Err(Unsupported)
     }
 }

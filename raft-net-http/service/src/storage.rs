@@ -143,8 +143,7 @@ pub(crate) fn group_storage(
     let storage =
         SharedGroupStorage::new(&settings.data, identity(settings)).with_options(parts.log_options.clone());
     check_map(settings, || {
-        storage.protect_replicas(&[]);
-        storage.damage(GroupId(0)).is_some()
+        storage.protect_replicas(&[]).is_ok() && matches!(storage.damage(GroupId(0)), Ok(Some(_)))
     })?;
     Ok(storage)
 }

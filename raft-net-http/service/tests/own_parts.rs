@@ -198,13 +198,16 @@ async fn the_status_names_what_a_storage_lacks_and_a_purge_warns() {
         let raft = builder.settings(settings).start().await.unwrap();
         tokio::spawn(raft.clone().serve(|_| {}));
         raft.write(add("a", 1)).await.unwrap();
+        await_health(&address, true);
+        let purged = Operator::new([&address], TIMEOUT).purge().unwrap();
+        assert_eq!(purged.failed.len(), usize::from(has_log), "{purged:?}");
+        assert_eq!(purged.warnings.contains_key(&NodeId(1)), has_snapshots, "{purged:?}");
 
-        let log = ["erase", "last_applied", "last_handover", "record_applied", "scrubber"];
+        let log = ["erase", "last_applied", "last_handover", "scrubber"];
         let log = log.iter().filter(|_| has_log).map(|it| format!("LogStorage::{it}"));
         let snapshots = ["erase", "scrubber"].iter().filter(|_| has_snapshots);
         let expected = Vec::from_iter(log.chain(snapshots.map(|it| format!("SnapshotStorage::{it}"))));
         assert_eq!(Vec::from_iter(raft.node().status().await.missing_methods), expected);
-        await_health(&address, true);
         let shown = notices(&address);
         assert!(expected.iter().all(|method| shown["methods_are_missing"].contains(method)), "{shown:?}");
         for name in ["methods_are_missing", "files_are_unrepaired", "files_are_replaced"] {
@@ -214,10 +217,6 @@ async fn the_status_names_what_a_storage_lacks_and_a_purge_warns() {
         wait_for(TIMEOUT, "its end", || {
             (!notices(&address).contains_key("files_are_unrepaired")).then_some(())
         });
-
-        let purged = Operator::new([&address], TIMEOUT).purge().unwrap();
-        assert_eq!(purged.failed.len(), usize::from(has_log), "{purged:?}");
-        assert_eq!(purged.warnings.contains_key(&NodeId(1)), has_snapshots, "{purged:?}");
         raft.node().shutdown().await;
     }
 }

@@ -3,9 +3,9 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use async_trait::async_trait;
-use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
+use futures_util::{StreamExt, stream::FuturesUnordered};
 use raft_actor::{
-    internal::{missing::MissingMethods, says_not_a_member},
+    internal::says_not_a_member,
     status::Evidence,
     transport::{PeerLink, Transport, TransportError},
     types::NodeId,
@@ -53,12 +53,10 @@ impl Transport for BesideHttp {
         let known: Option<String> = self.found.get(peer, address);
         let unsure = || self.settings.candidates(&member).into_iter().chain([address.to_owned()]).collect();
         let candidates: BTreeSet<String> = known.map_or_else(unsure, |it| BTreeSet::from([it]));
-        // No feature is lost without the method, so the status must not name it.
-        let ignored = MissingMethods::default();
         let mut requests =
             FuturesUnordered::from_iter(candidates.iter().map(|it| self.http.evidence(peer, it)));
-        requests.push(ignored.watch(|| self.own.evidence(peer, address)).boxed());
-        let mut errors = Vec::new();
+        requests.push(self.own.evidence(peer, address));
+        let mut failures = Failures::default();
         while let Some(response) = requests.next().await {
             match response {
                 Ok(evidence) => return Ok(evidence),
@@ -69,15 +67,24 @@ impl Transport for BesideHttp {
                 }
                 // If no way works at all, the repairs that can do without evidence must not wait for it.
                 Err(error) if error.is_unsupported() && reaches_http => {}
-                Err(error) => errors.push(error.to_string()),
+                Err(error) => {
+                    failures.texts.insert(error.to_string());
+                    if error.is_unsupported() {
+                        failures.unsupported = Some(error);
+                    }
+                }
             }
         }
-        errors.sort();
-        errors.dedup();
-        Err(TransportError::Unreachable {
-            peer,
-            address: address.to_owned(),
-            source: errors.join("; ").into(),
-        })
+        // HTTP can work later, so `Unsupported` is only the cause, and the status names no missing method.
+        Err(TransportError::Unreachable { peer, address: address.to_owned(), source: failures.into() })
     }
+}
+
+/// Why each way to a peer has failed.
+#[derive(Debug, Default, thiserror::Error)]
+#[error("{}", Vec::from_iter(.texts.iter().map(String::as_str)).join("; "))]
+struct Failures {
+    texts: BTreeSet<String>,
+    #[source]
+    unsupported: Option<TransportError>,
 }

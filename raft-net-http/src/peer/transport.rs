@@ -36,7 +36,7 @@ use raft_actor::{
     message::Envelope,
     status::Evidence,
     transport::{PeerLink, Transport, TransportError},
-    types::{ClusterId, GroupId, NodeId},
+    types::{ClusterId, GroupId, NodeId, Unsupported},
 };
 use tokio::{
     net::TcpStream,
@@ -395,8 +395,8 @@ impl PeerLink for HttpLink {
         Poll::Ready(unreachable(self.peer, &self.address, source.into()))
     }
 
-    fn disk(&self) -> Option<(GroupId, u64)> {
-        self.disk
+    fn disk(&self) -> Result<Option<(GroupId, u64)>, Unsupported> {
+        Ok(self.disk)
     }
 }
 

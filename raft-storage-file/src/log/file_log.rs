@@ -24,7 +24,7 @@ use raft_actor::{
     entry::{Entries, LogState, LogWrite},
     runtime::{Affinity, SharedRuntime, sleep_until},
     storage::{Erasure, LogStorage, Scrubber, StorageError},
-    types::{LogId, LogIndex, Time},
+    types::{LogId, LogIndex, Time, Unsupported},
 };
 use tokio::sync::oneshot;
 
@@ -225,9 +225,9 @@ impl LogStorage for FileLog {
         let _ = self.with_log(write).await;
     }
 
-    async fn last_handover(&mut self) -> Vec<u8> {
-        let Some(applied) = self.applied.clone() else { return Vec::new() };
-        self.with_log(move |_| Ok(applied.read_handover())).await.ok().flatten().unwrap_or_default()
+    async fn last_handover(&mut self) -> Result<Vec<u8>, Unsupported> {
+        let Some(applied) = self.applied.clone() else { return Ok(Vec::new()) };
+        Ok(self.with_log(move |_| Ok(applied.read_handover())).await.ok().flatten().unwrap_or_default())
     }
 
     async fn record_applied(&mut self, last: LogId) {
@@ -247,9 +247,9 @@ impl LogStorage for FileLog {
         }
     }
 
-    async fn last_applied(&mut self) -> LogId {
-        let Some(applied) = self.applied.clone() else { return LogId::ZERO };
-        self.with_log(move |_| Ok(applied.read())).await.unwrap_or_default()
+    async fn last_applied(&mut self) -> Result<LogId, Unsupported> {
+        let Some(applied) = self.applied.clone() else { return Ok(LogId::ZERO) };
+        Ok(self.with_log(move |_| Ok(applied.read())).await.unwrap_or_default())
     }
 
     fn scrubber(&self) -> Option<Box<dyn Scrubber>> {

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use raft_actor::{
     entry::{Entries, LogState, LogWrite, TermMap},
     storage::{Erasure, LogStorage, Scrubber, StorageError},
-    types::{GroupId, HardState, LogId, LogIndex},
+    types::{GroupId, HardState, LogId, LogIndex, Unsupported},
 };
 
 use super::{
@@ -208,9 +208,9 @@ impl LogStorage for GroupLog {
         let _ = self.log.ask(move |_| applied.write_handover(&bytes)).await;
     }
 
-    async fn last_handover(&mut self) -> Vec<u8> {
+    async fn last_handover(&mut self) -> Result<Vec<u8>, Unsupported> {
         let applied = self.applied.clone();
-        self.log.ask(move |_| applied.read_handover()).await.ok().flatten().unwrap_or_default()
+        Ok(self.log.ask(move |_| applied.read_handover()).await.ok().flatten().unwrap_or_default())
     }
 
     async fn record_applied(&mut self, last: LogId) {
@@ -224,9 +224,9 @@ impl LogStorage for GroupLog {
         drop(self.log.ask(move |_| applied.write(last)));
     }
 
-    async fn last_applied(&mut self) -> LogId {
+    async fn last_applied(&mut self) -> Result<LogId, Unsupported> {
         let applied: Arc<AppliedFile> = self.applied.clone();
-        self.log.ask(move |_| applied.read()).await.unwrap_or_default()
+        Ok(self.log.ask(move |_| applied.read()).await.unwrap_or_default())
     }
 
     fn scrubber(&self) -> Option<Box<dyn Scrubber>> {

@@ -15,7 +15,7 @@ use raft_actor::{
     entry::LogState,
     runtime::SharedRuntime,
     storage::{GroupDamage, GroupStorage, LogStorage, StorageError, Storages},
-    types::{GroupId, HardState},
+    types::{GroupId, HardState, Unsupported},
 };
 
 use super::{
@@ -339,15 +339,20 @@ impl GroupStorage for SharedGroupStorage {
         }
     }
 
-    fn protect_replicas(&self, unused: &[GroupId]) {
+    fn protect_replicas(&self, unused: &[GroupId]) -> Result<(), Unsupported> {
         self.protected.set_all_but(unused);
+        Ok(())
     }
 
-    fn damage(&self, group: GroupId) -> Option<GroupDamage> {
-        if !self.is_orphan(group).ok()? {
-            self.lost_snapshot(group).ok()??;
+    fn damage(&self, group: GroupId) -> Result<Option<GroupDamage>, Unsupported> {
+        let is_damaged = self
+            .is_orphan(group)
+            .is_ok_and(|is_orphan| is_orphan || matches!(self.lost_snapshot(group), Ok(Some(_))));
+        if !is_damaged {
+            return Ok(None);
         }
-        self.shared_log().ok()?.0.link().with(move |shared| Ok(shared.describe_damage(group))).ok()
+        let Ok(log) = self.shared_log() else { return Ok(None) };
+        Ok(log.0.link().with(move |shared| Ok(shared.describe_damage(group))).ok())
     }
 
     fn repair(&self, group: GroupId, unix_time: Duration) -> Result<(), StorageError> {

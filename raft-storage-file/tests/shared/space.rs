@@ -101,7 +101,7 @@ fn a_missing_directory_keeps_its_entries_unless_it_was_deleted_and_their_space_i
         fs::rename(&group, &moved).unwrap();
         drop(running);
         if case == "protected" {
-            node.storage.protect_replicas(&[]);
+            node.storage.protect_replicas(&[]).unwrap();
             assert!(node.start(1).unwrap_err().to_string().contains("has no META"));
         }
         if case == "unmounted" {

@@ -4,6 +4,7 @@ use std::{
     io,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
+    time::Duration,
 };
 
 use async_trait::async_trait;
@@ -12,8 +13,8 @@ use raft_actor::{
     entry::{Entries, Entry, LogState, LogWrite, Payload, SnapshotMeta, SnapshotView},
     internal::{actor::yield_once, panic_message},
     runtime::SharedRuntime,
-    storage::{GroupDamage, GroupStorage, LogStorage, SnapshotStorage, StorageError, Storages},
-    types::{ClusterTime, GroupId, LogId, LogIndex, NodeId},
+    storage::{Erasure, GroupDamage, GroupStorage, LogStorage, SnapshotStorage, StorageError, Storages},
+    types::{ClusterTime, GroupId, LogId, LogIndex, NodeId, Unsupported},
 };
 use raft_actor_testkit::{
     MemoryGroupStorage, MemoryLog, MemorySnapshots,
@@ -74,6 +75,22 @@ impl<L: LogStorage> LogStorage for Planted<L> {
     async fn purge(&mut self, through: LogId) -> Outcome<()> {
         if self.1 == "buffers a purge" { Ok(()) } else { self.0.purge(through).await }
     }
+
+    async fn record_applied(&mut self, _: LogId) {}
+
+    async fn last_applied(&mut self) -> Result<LogId, Unsupported> {
+        Err(Unsupported)
+    }
+
+    async fn record_handover(&mut self, _: Vec<u8>) {}
+
+    async fn last_handover(&mut self) -> Result<Vec<u8>, Unsupported> {
+        Err(Unsupported)
+    }
+
+    async fn erase(&mut self, _: Erasure) -> Result<bool, StorageError> {
+        Err(StorageError::Unsupported)
+    }
 }
 
 #[async_trait]
@@ -133,12 +150,24 @@ impl GroupStorage for Planted<MemoryGroupStorage> {
         })
     }
 
-    fn damage(&self, group: GroupId) -> Option<GroupDamage> {
-        if self.1 == "cannot repair" { None } else { self.0.damage(group) }
+    fn damage(&self, group: GroupId) -> Result<Option<GroupDamage>, Unsupported> {
+        if self.1 == "cannot repair" { Ok(None) } else { self.0.damage(group) }
     }
 
     fn remove(&self, group: GroupId) -> Outcome<()> {
         self.0.remove(if self.1 == "removes by prefix" { GroupId(group.0 * 10) } else { group })
+    }
+
+    fn stored_groups(&self) -> Result<Vec<GroupId>, StorageError> {
+        Err(StorageError::Unsupported)
+    }
+
+    fn protect_replicas(&self, _: &[GroupId]) -> Result<(), Unsupported> {
+        Err(Unsupported)
+    }
+
+    fn repair(&self, _: GroupId, _: Duration) -> Result<(), StorageError> {
+        Err(StorageError::Unsupported)
     }
 }
 

@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use raft_actor::{
-    ClusterId, GroupId, NodeId,
+    ClusterId, GroupId, NodeId, Unsupported,
     message::Envelope,
     status::Evidence,
     transport::{PeerLink, Transport, TransportError},
@@ -135,8 +135,8 @@ impl PeerLink for Link {
         Poll::Ready(explain(self.peer, &self.address, error))
     }
 
-    fn disk(&self) -> Option<(GroupId, u64)> {
-        self.disk
+    fn disk(&self) -> Result<Option<(GroupId, u64)>, Unsupported> {
+        Ok(self.disk)
     }
 }
 

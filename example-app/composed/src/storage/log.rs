@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use raft_actor::{
-    LogId, LogIndex,
+    LogId, LogIndex, Unsupported,
     entry::{Entries, Entry, LogState, LogWrite, TermMap},
     storage::{Erasure, LogStorage, Scrubber, StorageError},
 };
@@ -109,8 +109,9 @@ impl LogStorage for RedbLog {
         let _ = commit.await;
     }
 
-    async fn last_applied(&mut self) -> LogId {
-        self.0.read(|transaction| get(&transaction.open_table(RECORDS)?, "applied")).await.unwrap_or_default()
+    async fn last_applied(&mut self) -> Result<LogId, Unsupported> {
+        let last = self.0.read(|transaction| get(&transaction.open_table(RECORDS)?, "applied"));
+        Ok(last.await.unwrap_or_default())
     }
 
     async fn record_handover(&mut self, bytes: Vec<u8>) {
@@ -120,9 +121,9 @@ impl LogStorage for RedbLog {
         let _ = commit.await;
     }
 
-    async fn last_handover(&mut self) -> Vec<u8> {
+    async fn last_handover(&mut self) -> Result<Vec<u8>, Unsupported> {
         let bytes = self.0.read(|transaction| get(&transaction.open_table(RECORDS)?, "handover"));
-        bytes.await.unwrap_or_default()
+        Ok(bytes.await.unwrap_or_default())
     }
 
     fn scrubber(&self) -> Option<Box<dyn Scrubber>> {

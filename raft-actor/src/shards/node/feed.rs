@@ -22,6 +22,7 @@ use crate::{
         state::{Application, GroupCommand},
     },
     state_machine::{FeedView, StateMachineError},
+    status::missing::Method,
     types::{LogIndex, ShardId, Term},
 };
 
@@ -151,7 +152,8 @@ fn named(router: &Router, name: &'static str) -> ShardOutboxes {
 
 fn start_delivery(router: &Arc<Router>, delivery: Delivery) {
     let (name, delivery) = (delivery.name, router.map_node.0.claim_outbox(delivery));
-    router.runtime().spawn_apart(name, deliver_all(router.clone(), delivery));
+    let spawned = router.runtime().spawn_apart(name, deliver_all(router.clone(), delivery));
+    router.groups.missing().or_default(Method::SpawnApart, spawned);
 }
 
 fn fetch_from(router: Arc<Router>, shard: ShardId) -> Fetch {

@@ -11,7 +11,7 @@ use crate::{
     runtime::{on_worker, sleep},
     shards::{MAP_GROUP, routing::Router, state::ShardMap},
     status::{Evidence, Status, missing::Method},
-    storage::GroupStorage,
+    storage::{GroupStorage, StorageError},
     types::{GroupId, NodeId, Role},
 };
 
@@ -22,10 +22,12 @@ pub(crate) async fn lacks_data_groups(groups: &Groups, storage: Arc<dyn GroupSto
     let missing = groups.missing().clone();
     let stored = move || {
         // A storage that protects replicas may need to read its files for this.
-        if missing.names().contains(Method::ProtectReplicas.name()) {
-            missing.probe(|| storage.damage(MAP_GROUP));
+        if missing.contains(Method::ProtectReplicas) {
+            missing.or_default(Method::Damage, storage.damage(MAP_GROUP));
         }
-        missing.probe(|| storage.stored_groups())
+        let stored = storage.stored_groups();
+        missing.add_if(matches!(stored, Err(StorageError::Unsupported)), Method::StoredGroups);
+        stored
     };
     let stored = on_worker(groups.runtime(), "storage", stored).await;
     stored.and_then(Result::ok).is_some_and(|stored| stored.iter().all(|group| *group == MAP_GROUP))

@@ -8,6 +8,7 @@ use crate::{
     node::{Responses, Survey},
     runtime::on_worker,
     shards::MAP_GROUP,
+    status::missing::Method,
     storage::{GroupStorage, StorageError},
     types::GroupId,
 };
@@ -22,7 +23,8 @@ pub(crate) async fn repair(
 ) -> Result<String, StartError> {
     let (files, problem) = (storage.clone(), format!("a file of group {group} is damaged or missing"));
     let damage = on_worker(groups.runtime(), "storage", move || files.damage(group)).await;
-    let damage = damage.flatten().ok_or_else(|| match error {
+    let damage = damage.and_then(|it| groups.missing().or_default(Method::Damage, it));
+    let damage = damage.ok_or_else(|| match error {
         // A missing volume or a wrong permission can hit all nodes, and can end while they run.
         StartError::Storage(error @ (StorageError::Refused(_) | StorageError::Io { .. })) => {
             StorageError::Waiting(error.to_string()).into()

@@ -207,7 +207,7 @@ impl Peers {
         // This link only reports the end of the connection.
         let mut link = self.connect(to).await?;
         self.send(to, Message::ShardRequest(ShardMessage { id, body })).await?;
-        let replied = until(poll_fn(|task| link.poll_closed(task)), replied);
+        let replied = until(poll_fn(|task| link.poll_known_closed(task)), replied);
         let reply = timeout(runtime, self.request_timeout, replied).await;
         reply.flatten().and_then(Result::ok).ok_or(WriteError::Unknown)
     }

@@ -24,7 +24,7 @@ use raft_actor::{
     node::Survey,
     runtime::{BoxFuture, SharedRuntime, sleep, sleep_until},
     storage::{Erasure, GroupStorage, LogStorage, Scrubber, SnapshotStorage, StorageError},
-    types::{GroupId, LogId, LogIndex, NodeId, Time},
+    types::{GroupId, LogId, LogIndex, NodeId, Time, Unsupported},
 };
 
 /// Returns an empty disk for a seed.
@@ -284,7 +284,7 @@ impl LogStorage for GradualLog {
         self.log.record_handover(bytes).await;
     }
 
-    async fn last_handover(&mut self) -> Vec<u8> {
+    async fn last_handover(&mut self) -> Result<Vec<u8>, Unsupported> {
         self.log.last_handover().await
     }
 
@@ -292,13 +292,17 @@ impl LogStorage for GradualLog {
         self.log.record_applied(last).await;
     }
 
-    async fn last_applied(&mut self) -> LogId {
+    async fn last_applied(&mut self) -> Result<LogId, Unsupported> {
         self.log.last_applied().await
     }
 
     async fn purge(&mut self, through: LogId) -> Result<(), StorageError> {
         self.check_disk()?;
         self.log.purge(through).await
+    }
+
+    async fn erase(&mut self, _: Erasure) -> Result<bool, StorageError> {
+        Err(StorageError::Unsupported)
     }
 }
 
@@ -433,7 +437,7 @@ impl LogStorage for MonitoredLog {
         self.log.record_handover(bytes).await;
     }
 
-    async fn last_handover(&mut self) -> Vec<u8> {
+    async fn last_handover(&mut self) -> Result<Vec<u8>, Unsupported> {
         self.log.last_handover().await
     }
 
@@ -441,7 +445,7 @@ impl LogStorage for MonitoredLog {
         self.log.record_applied(last).await;
     }
 
-    async fn last_applied(&mut self) -> LogId {
+    async fn last_applied(&mut self) -> Result<LogId, Unsupported> {
         self.log.last_applied().await
     }
 
@@ -521,5 +525,9 @@ impl SnapshotStorage for MonitoredSnapshots {
 
     async fn retain(&self, ids: &[u64]) -> Result<(), StorageError> {
         self.snapshots.retain(ids).await
+    }
+
+    async fn erase(&self) -> Result<(), StorageError> {
+        Err(StorageError::Unsupported)
     }
 }

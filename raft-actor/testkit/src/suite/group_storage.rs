@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 
 use super::{
     log_storage::{LocalFuture, Model, append, commands, term_and_vote, truncate},
-    optional::{Lacking, on_thread},
+    optional::{allow_only, on_thread},
     snapshot_storage::{content, read_back, write},
 };
 use raft_actor::{
@@ -28,14 +28,14 @@ pub fn check_strict<G: GroupStorage>(
     block_on: impl Fn(LocalFuture<'_>),
     omitted: &[&str],
 ) {
-    let mut lacking = Lacking::default();
+    let lacking = MissingMethods::default();
     block_on(Box::pin(async {
         let storage = Arc::new(open());
         let groups = join_all(GROUPS.map(|group| fill(&storage, group))).await;
         let models = Vec::from_iter(GROUPS.into_iter().zip(groups).map(|(group, it)| (group, it.1)));
         drop(storage);
         let storage = Arc::new(open());
-        check_groups(&storage, &models, &mut lacking).await;
+        check_groups(&storage, &models, &lacking).await;
         for group in [1, 1, 7] {
             let removed = call(&storage, move |it| it.remove(GroupId(group))).await;
             removed.expect("`remove` succeeds, even if the group has no data");
@@ -43,13 +43,14 @@ pub fn check_strict<G: GroupStorage>(
         drop(storage);
         let rest = Vec::from_iter(models.into_iter().filter(|(group, _)| *group != 1));
         let storage = Arc::new(open());
-        if check_groups(&storage, &rest, &mut lacking).await {
+        check_groups(&storage, &rest, &lacking).await;
+        if !lacking.contains(Method::Damage) {
             let repaired = call(&storage, |it| it.repair(GroupId(10), Duration::ZERO)).await;
-            let is_default = repaired.is_err_and(|error| error.to_string().contains("can't repair group"));
-            assert!(!is_default, "a storage that implements `damage` also needs `GroupStorage::repair`");
+            let is_unsupported = matches!(repaired, Err(StorageError::Unsupported));
+            assert!(!is_unsupported, "a storage that implements `damage` also needs `GroupStorage::repair`");
         }
     }));
-    lacking.allow_only(omitted);
+    allow_only(&lacking, omitted);
 }
 
 async fn call<G: GroupStorage, T: Send + 'static>(
@@ -87,14 +88,9 @@ async fn fill(storage: &Arc<impl GroupStorage>, group: u32) -> (Storages, Model)
     (storages, model)
 }
 
-/// Returns whether the storage implements `damage`.
-async fn check_groups(
-    storage: &Arc<impl GroupStorage>,
-    models: &[(u32, Model)],
-    lacking: &mut Lacking,
-) -> bool {
+async fn check_groups(storage: &Arc<impl GroupStorage>, models: &[(u32, Model)], lacking: &MissingMethods) {
     match call(storage, |it| it.stored_groups()).await {
-        Err(StorageError::Contract(_)) => lacking.add_if(true, Method::StoredGroups),
+        Err(StorageError::Unsupported) => lacking.add_if(true, Method::StoredGroups),
         stored => {
             let mut stored = Vec::from_iter(stored.expect("`stored_groups` succeeds").iter().map(|it| it.0));
             stored.sort_unstable();
@@ -102,18 +98,12 @@ async fn check_groups(
             assert_eq!(stored, Vec::from_iter(models.iter().map(|it| it.0)), "{rule}");
         }
     }
-    lacking.defaults.probe(|| storage.protect_replicas(&[]));
-    let (damage, defaults) = call(storage, |it| {
-        let defaults = MissingMethods::default();
-        (defaults.probe(|| it.damage(GroupId(10))), defaults.names())
-    })
-    .await;
+    lacking.or_default(Method::ProtectReplicas, storage.protect_replicas(&[]));
+    let damage = lacking.or_default(Method::Damage, call(storage, |it| it.damage(GroupId(10))).await);
     assert!(damage.is_none(), "`damage` returns `None` for an intact group");
-    lacking.add_if(!defaults.is_empty(), Method::Damage);
     for (group, model) in models {
         const RULE: &str = "`open` returns what this group has stored, whatever happens to other groups";
         let storages = open_group(storage, *group, model, RULE).await;
         assert!(read_back(&*storages.snapshots, 1).await == content(*group as usize), "{RULE}");
     }
-    defaults.is_empty()
 }

@@ -23,12 +23,12 @@ use std::{future::Future, pin::Pin};
 use bytes::Bytes;
 
 use super::{
-    optional::{Lacking, scrub},
+    optional::{allow_only, scrub},
     samples::{self, assert_same},
 };
 use raft_actor::{
     entry::{Entries, Entry, LogState, LogWrite, Payload, TermMap},
-    internal::missing::Method,
+    internal::missing::{Method, MissingMethods},
     membership::Membership,
     storage::{Erasure, LogStorage, StorageError},
     types::{HardState, LogId, LogIndex, NodeId, Term},
@@ -74,16 +74,16 @@ where
         println!("log storage: random_operations_match_a_model, seed {seed}");
         block_on(Box::pin(async { random_operations_match_a_model(&mut fresh(), seed).await }));
     }
-    let mut lacking = Lacking::default();
+    let lacking = MissingMethods::default();
     block_on(Box::pin(async {
         let first = every_field_is_recovered(&mut fresh()).await;
         let second = open(&mut fresh()).await.1.incarnation;
         assert!(first != second || first == 0, "each new storage chooses a random incarnation");
         lacking.add_if(first == 0, Method::Incarnation);
-        records_are_recovered(&mut fresh(), &mut lacking).await;
-        maintenance_keeps_the_log(&mut fresh(), &mut lacking).await;
+        records_are_recovered(&mut fresh(), &lacking).await;
+        maintenance_keeps_the_log(&mut fresh(), &lacking).await;
     }));
-    lacking.allow_only(omitted);
+    allow_only(&lacking, omitted);
 }
 
 async fn open<L: LogStorage>(reopen: &mut impl AsyncFnMut() -> L) -> (L, LogState) {
@@ -564,21 +564,22 @@ async fn every_field_is_recovered<L: LogStorage>(reopen: &mut impl AsyncFnMut() 
     new.incarnation
 }
 
-async fn records_are_recovered<L: LogStorage>(reopen: &mut impl AsyncFnMut() -> L, lacking: &mut Lacking) {
+async fn records_are_recovered<L: LogStorage>(reopen: &mut impl AsyncFnMut() -> L, lacking: &MissingMethods) {
     let mut model = Model::default();
     let (mut log, _) = open(reopen).await;
-    let records = (log.last_applied().await, log.last_handover().await);
-    assert_eq!(records, (LogId::ZERO, vec![]), "a new storage has no applied entry and no handover");
+    let rule = "a new storage has no applied entry and no handover";
+    assert_eq!(lacking.or_default(Method::LastApplied, log.last_applied().await), LogId::ZERO, "{rule}");
+    assert!(lacking.or_default(Method::LastHandover, log.last_handover().await).is_empty(), "{rule}");
     write(&mut log, &mut model, &[term_and_vote(2, Some(1)), append(commands(1, 5, 2))]).await;
     let at = |index| LogId::new(Term(2), LogIndex(index));
     for (applied, handover) in [(at(3), vec![255; 40]), (at(5), vec![0, 1]), (LogId::ZERO, vec![])] {
-        lacking.defaults.watch(|| log.record_applied(applied)).await;
+        log.record_applied(applied).await;
         log.record_handover(handover.clone()).await;
         log = reopened(reopen, log, &model).await;
-        let found = lacking.defaults.watch(|| log.last_applied()).await;
+        let found = log.last_applied().await.unwrap_or_default();
         assert!([applied, LogId::ZERO].contains(&found), "`last_applied` returns {applied}, not {found}");
         lacking.add_if(found != applied, Method::LastApplied);
-        let found = log.last_handover().await;
+        let found = log.last_handover().await.unwrap_or_default();
         assert!(found == handover || found.is_empty(), "`last_handover` returns {handover:?}, not {found:?}");
         lacking.add_if(found != handover, Method::LastHandover);
     }
@@ -586,7 +587,7 @@ async fn records_are_recovered<L: LogStorage>(reopen: &mut impl AsyncFnMut() -> 
 
 async fn maintenance_keeps_the_log<L: LogStorage>(
     reopen: &mut impl AsyncFnMut() -> L,
-    lacking: &mut Lacking,
+    lacking: &MissingMethods,
 ) {
     let mut model = Model::default();
     let (mut log, _) = open(reopen).await;
@@ -610,7 +611,7 @@ async fn maintenance_keeps_the_log<L: LogStorage>(
 async fn erase(log: &mut impl LogStorage, step: Erasure) -> bool {
     for _ in 0..100_000 {
         match log.erase(step).await {
-            Err(StorageError::Contract(_)) => return false,
+            Err(StorageError::Unsupported) => return false,
             Ok(true) => {}
             result => return !result.expect("`erase` succeeds"),
         }

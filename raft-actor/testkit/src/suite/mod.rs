@@ -2,7 +2,7 @@
 //!
 //! Call `check_strict` of the part that you replace, and [`power_cuts::check`] for a storage.
 //!
-//! `check_strict` fails if the part lacks an optional method, and names the feature that needs it. To leave a
+//! `check_strict` fails if a method returns `Unsupported`, and names the feature that needs it. To leave a
 //! method out on purpose, pass its name in `omitted`, for example `&["LogStorage::erase"]`.
 
 pub mod group_storage;

@@ -5,36 +5,22 @@ use std::{panic::resume_unwind, thread};
 use raft_actor::{
     internal::{
         actor::yield_once,
-        missing::{METHODS, Method, MissingMethods},
+        missing::{METHODS, MissingMethods},
     },
     storage::Scrubber,
 };
 
-/// The optional methods that a part lacks.
-#[derive(Default)]
-pub(super) struct Lacking {
-    /// Those whose default has run.
-    pub(super) defaults: MissingMethods,
-    without_effect: Vec<&'static str>,
-}
-
-impl Lacking {
-    pub(super) fn add_if(&mut self, is_lacking: bool, method: Method) {
-        self.without_effect.extend(is_lacking.then(|| method.name()));
-    }
-
-    /// Names all methods at once, so that one run shows the whole loss.
-    pub(super) fn allow_only(&self, omitted: &[&str]) {
-        let defaults = self.defaults.names();
-        let is_lacking = |name: &str| defaults.contains(name) || self.without_effect.contains(&name);
-        let lacking = METHODS.iter().filter(|(name, _)| is_lacking(name) && !omitted.contains(name));
-        let lines = Vec::from_iter(lacking.map(|(name, feature)| format!("`{name}`, needed for {feature}")));
-        assert!(
-            lines.is_empty(),
-            "these are missing or have no effect; implement or forward each, or name it in `omitted`:\n{}",
-            lines.join("\n")
-        );
-    }
+/// Panics unless each missing method is omitted on purpose. Names all at once, so that one run shows the
+/// whole loss.
+pub(super) fn allow_only(lacking: &MissingMethods, omitted: &[&str]) {
+    let names = lacking.names();
+    let lacking = METHODS.iter().filter(|(name, _)| names.contains(*name) && !omitted.contains(name));
+    let lines = Vec::from_iter(lacking.map(|(name, feature)| format!("`{name}`, needed for {feature}")));
+    assert!(
+        lines.is_empty(),
+        "these are unsupported or have no effect; implement each, or name it in `omitted`:\n{}",
+        lines.join("\n")
+    );
 }
 
 /// Runs blocking work as a node does: on another thread, while the tasks of the storage continue.

@@ -37,11 +37,11 @@ use self::{
         the_clock_advances_and_random_numbers_differ,
     },
 };
-use super::optional::Lacking;
+use super::optional::allow_only;
 use raft_actor::{
     internal::{
         actor::{Actor, Addr, Context, Exit, SendError, start, yield_once},
-        missing::Method,
+        missing::{Method, MissingMethods},
     },
     runtime::{Affinity, BoxFuture, SharedRuntime, sleep, timeout},
     types::GroupId,
@@ -247,9 +247,9 @@ fn a_stopped_actor_rejects_messages(runtime: SharedRuntime) -> BoxFuture<'static
 
 fn blocked_tasks_delay_no_other_task(runtime: SharedRuntime) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let lacking = Lacking::default();
-        lacking.defaults.probe(|| runtime.spawn_apart("probe", Box::pin(async {})));
-        lacking.allow_only(&[]);
+        let lacking = MissingMethods::default();
+        lacking.or_default(Method::SpawnApart, runtime.spawn_apart("probe", Box::pin(async {})));
+        allow_only(&lacking, &[]);
         // More tasks than a pool has threads. Each blocks until all of them, and one ordinary task, have run.
         let count = thread::available_parallelism().map_or(1, usize::from) + 8;
         let (running, end) = (Arc::new(AtomicUsize::new(0)), runtime.now().after(TIMEOUT / 3));
@@ -262,7 +262,7 @@ fn blocked_tasks_delay_no_other_task(runtime: SharedRuntime) -> BoxFuture<'stati
                     thread::sleep(Duration::from_millis(1));
                 }
             };
-            runtime.spawn_apart("blocked", Box::pin(task));
+            runtime.spawn_apart("blocked", Box::pin(task)).expect("`spawn_apart` stays supported");
         }
         until(&runtime, "the tasks of `spawn_apart`", || running.load(Ordering::SeqCst) == count).await;
         let last = running.clone();

@@ -28,12 +28,12 @@ use futures_util::future::join;
 
 use super::{
     log_storage::LocalFuture,
-    optional::{Lacking, scrub},
+    optional::{allow_only, scrub},
     samples::{self, assert_same},
 };
 use raft_actor::{
     entry::{SnapshotMeta, SnapshotView},
-    internal::missing::Method,
+    internal::missing::{Method, MissingMethods},
     membership::Membership,
     storage::{SnapshotStorage, StorageError},
     types::{ClusterTime, LogId, LogIndex, NodeId, Term},
@@ -70,14 +70,14 @@ where
         a_received_snapshot_is_used_only_after_its_adoption,
         retain_keeps_the_newest_and_the_listed_snapshots,
     ];
-    let mut lacking = Lacking::default();
+    let lacking = MissingMethods::default();
     block_on(Box::pin(async {
         for (without_state, is_received) in [(false, false), (false, true), (true, false), (true, true)] {
             every_field_is_recovered(fresh(), without_state, is_received).await;
         }
-        calls_do_not_affect_each_other(fresh(), &mut lacking).await;
+        calls_do_not_affect_each_other(fresh(), &lacking).await;
     }));
-    lacking.allow_only(omitted);
+    allow_only(&lacking, omitted);
 }
 
 /// Returns the metadata of a snapshot with this id, last index and size.
@@ -354,7 +354,7 @@ async fn every_field_is_recovered<L: SnapshotStorage>(
     assert_same(&found, &Some(snapshot), "`recover` returns every field of the newest snapshot");
 }
 
-async fn calls_do_not_affect_each_other<L: SnapshotStorage>(open: impl Fn() -> L, lacking: &mut Lacking) {
+async fn calls_do_not_affect_each_other<L: SnapshotStorage>(open: impl Fn() -> L, lacking: &MissingMethods) {
     const RULE: &str = "`write`, `retain` and `erase` keep the newest, the listed and a newer transfer";
     let storage = open();
     storage.recover().await.expect("the storage opens");
@@ -366,7 +366,7 @@ async fn calls_do_not_affect_each_other<L: SnapshotStorage>(open: impl Fn() -> L
     let (all, arriving) = (content(600_000), describe(9, 90, 600_000));
     join(receive(&storage, &arriving, 0, &all[..300_000]), write(&storage, 3, 30, 400_000)).await;
     storage.retain(&[2]).await.expect("`retain` succeeds");
-    lacking.defaults.watch(|| storage.erase()).await.expect("`erase` succeeds");
+    lacking.add_if(!erase(&storage).await, Method::SnapshotErase);
     assert_eq!(receive(&storage, &arriving, 300_000, &all[300_000..]).await, 600_000, "{RULE}");
     storage.finish_receive(&arriving).await.expect("the snapshot is complete");
     let _scrubber = scrub(scrubber).await;
@@ -381,8 +381,14 @@ async fn calls_do_not_affect_each_other<L: SnapshotStorage>(open: impl Fn() -> L
     let outdated = describe(8, 30, 5);
     receive(&storage, &outdated, 0, &content(5)).await;
     storage.finish_receive(&outdated).await.expect("the snapshot is complete");
-    storage.erase().await.expect("`erase` succeeds");
-    let is_default = lacking.defaults.names().contains(Method::SnapshotErase.name());
     let rule = "`erase` deletes a received snapshot that is not newer than the newest normal one";
-    assert!(is_default || storage.open(outdated.id).await.is_err(), "{rule}");
+    assert!(!erase(&storage).await || storage.open(outdated.id).await.is_err(), "{rule}");
+}
+
+/// Returns whether the storage supports `erase`.
+async fn erase(storage: &impl SnapshotStorage) -> bool {
+    match storage.erase().await {
+        Err(StorageError::Unsupported) => false,
+        result => result.map(|()| true).expect("`erase` succeeds"),
+    }
 }

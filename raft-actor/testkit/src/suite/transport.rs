@@ -17,13 +17,13 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::{
-    optional::Lacking,
+    optional::allow_only,
     samples::{self, assert_same},
 };
 use raft_actor::{
     entry::{Entry, Payload, SnapshotMeta},
     error::WriteError,
-    internal::missing::Method,
+    internal::missing::{Method, MissingMethods},
     membership::{ChangeError, Membership, MembershipChange},
     message::{
         AnnounceAddress, AppendEntries, AppendEntriesReply, AppendOutcome, Envelope, ForwardMembershipChange,
@@ -128,12 +128,12 @@ impl Inbox for Collector {
 /// `stranger` is the transport of a node of another cluster, which must not be able to connect. If your
 /// server ignores [`Inbox::closed`] on purpose, omit `"Inbox::closed"`.
 pub async fn check_strict(fixture: &mut impl TransportFixture, stranger: &dyn Transport, omitted: &[&str]) {
-    let mut lacking = Lacking::default();
+    let lacking = MissingMethods::default();
     every_field_arrives(fixture).await;
     only_the_right_node_of_the_cluster_responds(fixture, stranger).await;
-    the_inbox_is_forwarded(fixture, &mut lacking, omitted).await;
+    the_inbox_is_forwarded(fixture, &lacking, omitted).await;
     if !omitted.contains(&Method::PollClosed.name()) {
-        a_link_reports_its_end(fixture, &mut lacking).await;
+        a_link_reports_its_end(fixture, &lacking).await;
     }
     every_kind_of_message_arrives_unchanged(fixture).await;
     messages_arrive_in_order_and_once(fixture).await;
@@ -145,7 +145,7 @@ pub async fn check_strict(fixture: &mut impl TransportFixture, stranger: &dyn Tr
     connecting_to_an_unused_address_fails_in_time(fixture).await;
     a_broken_connection_returns_errors_and_a_new_one_works(fixture).await;
     a_connection_to_a_frozen_peer_breaks(fixture).await;
-    lacking.allow_only(omitted);
+    allow_only(&lacking, omitted);
 }
 
 /// Checks that every kind of message arrives unchanged, for several groups.
@@ -585,7 +585,7 @@ impl Inbox for FullInbox {
 
 async fn the_inbox_is_forwarded(
     fixture: &mut impl TransportFixture,
-    lacking: &mut Lacking,
+    lacking: &MissingMethods,
     omitted: &[&str],
 ) {
     let (to, (close, closed)) = (NodeId(112), oneshot::channel());
@@ -593,18 +593,18 @@ async fn the_inbox_is_forwarded(
     let address = fixture.listen(to, inbox.clone()).await;
     let (transport, runtime) = (fixture.transport(FROM), fixture.runtime());
     let mut link = connect(fixture, FROM, to, &address).await;
-    assert!([DISK, None].contains(&link.disk()), "`PeerLink::disk` returns `Inbox::disk` of the peer");
-    lacking.add_if(link.disk().is_none(), Method::Disk);
+    let disk = link.disk().unwrap_or(None);
+    assert!([DISK, None].contains(&disk), "`PeerLink::disk` returns `Inbox::disk` of the peer");
+    lacking.add_if(disk.is_none(), Method::Disk);
     if let Some(reached) = link.address().map(str::to_owned) {
         let again = within(fixture, TIMEOUT, transport.connect(to, &reached)).await;
         link = again.expect("`PeerLink::address` returns an address of the peer");
     }
     for sample in [samples::evidence(), Evidence::default()] {
         *inbox.evidence.lock() = sample.clone();
-        let found =
-            within(fixture, TIMEOUT, lacking.defaults.watch(|| transport.evidence(to, &address))).await;
-        let name = Method::Evidence.name();
-        if !omitted.contains(&name) && !lacking.defaults.names().contains(name) {
+        let found = within(fixture, TIMEOUT, transport.evidence(to, &address)).await;
+        lacking.add_if(matches!(found, Err(TransportError::Unsupported)), Method::Evidence);
+        if !omitted.contains(&Method::Evidence.name()) && !lacking.contains(Method::Evidence) {
             let rule = "`Transport::evidence` returns every field of the peer's current `Inbox::evidence`";
             assert_same(&found.expect(rule), &sample, rule);
         }
@@ -621,12 +621,13 @@ async fn the_inbox_is_forwarded(
     fixture.stop(to).await;
 }
 
-async fn a_link_reports_its_end(fixture: &mut impl TransportFixture, lacking: &mut Lacking) {
+async fn a_link_reports_its_end(fixture: &mut impl TransportFixture, lacking: &MissingMethods) {
     let (to, runtime) = (NodeId(113), fixture.runtime());
     let (mut link, _inbox) = open(fixture, FROM, to).await;
-    let early = lacking.defaults.probe(|| link.poll_closed(&mut Context::from_waker(Waker::noop())));
-    assert!(early.is_pending(), "`poll_closed` is pending while the peer runs");
-    if !lacking.defaults.names().contains(Method::PollClosed.name()) {
+    let early = link.poll_closed(&mut Context::from_waker(Waker::noop()));
+    lacking.add_if(matches!(early, Poll::Ready(TransportError::Unsupported)), Method::PollClosed);
+    if !lacking.contains(Method::PollClosed) {
+        assert!(early.is_pending(), "`poll_closed` is pending while the peer runs");
         // With a waker of its own, the link is polled again only if it wakes its task.
         let mut closed = FuturesUnordered::from_iter([poll_fn(|task| link.poll_closed(task))]);
         assert!(closed.next().now_or_never().is_none(), "`poll_closed` is pending while the peer runs");

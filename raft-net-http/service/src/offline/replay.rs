@@ -281,7 +281,7 @@ impl<'a> Replay<'a> {
         let start: LogId = replayer.contained().last;
         // After an interrupted install, the log ends before the state.
         let end = if log.terms.contains(start) { log.last().index } else { start.index };
-        let committed = stored.log.last_applied().await.index;
+        let committed = stored.log.last_applied().await?.index;
         let committed = if committed.0 == 0 { end } else { end.min(committed.max(start.index)) };
         let last = self.options.until.map_or(Ok(end), |until| last_before(until, start.index, committed))?;
         log.memberships.iter().for_each(|(_, membership)| replayer.follow(membership));
@@ -558,7 +558,7 @@ async fn kept_beside(
     stored: &mut StoppedGroup,
     log: &LogState,
 ) -> Option<SnapshotMeta> {
-    let kept: SnapshotMeta = kept_snapshot(&stored.log.last_handover().await, newest, log)?;
+    let kept: SnapshotMeta = kept_snapshot(&stored.log.last_handover().await.ok()?, newest, log)?;
     stored.snapshots.as_ref()?.open(kept.id).await.ok().map(|_| kept)
 }
 

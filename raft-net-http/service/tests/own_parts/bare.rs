@@ -1,4 +1,4 @@
-//! Parts that have only the methods that the compiler demands.
+//! Parts that leave out every method that they can.
 
 use std::{
     io,
@@ -6,16 +6,18 @@ use std::{
     sync::Arc,
     task::{Context, Poll, Wake, Waker},
     thread::{self, Thread},
+    time::Duration,
 };
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use raft_service::raft_actor::{
-    GroupId, LogId, LogIndex, NodeId, TokioRuntime,
+    GroupId, LogId, LogIndex, NodeId, TokioRuntime, Unsupported,
     entry::{Entries, LogState, LogWrite, SnapshotMeta, SnapshotView},
     message::Envelope,
     runtime::{Affinity, BlockingWork, BoxFuture, Runtime, Timer},
-    storage::{GroupStorage, LogStorage, SnapshotStorage, StorageError, Storages},
+    status::Evidence,
+    storage::{Erasure, GroupDamage, GroupStorage, LogStorage, SnapshotStorage, StorageError, Storages},
     transport::{PeerLink, Transport, TransportError},
     types::Time,
 };
@@ -30,12 +32,21 @@ impl<T: Transport> Transport for Bare<T> {
     async fn connect(&self, peer: NodeId, address: &str) -> Result<Box<dyn PeerLink>, TransportError> {
         Ok(Box::new(Bare(self.0.connect(peer, address).await?)))
     }
+    async fn evidence(&self, _: NodeId, _: &str) -> Result<Evidence, TransportError> {
+        Err(TransportError::Unsupported)
+    }
 }
 
 #[async_trait]
 impl PeerLink for Bare<Box<dyn PeerLink>> {
     async fn send(&mut self, batch: &mut Vec<Envelope>) -> Result<(), TransportError> {
         self.0.send(batch).await
+    }
+    fn poll_closed(&mut self, _: &mut Context<'_>) -> Poll<TransportError> {
+        Poll::Ready(TransportError::Unsupported)
+    }
+    fn disk(&self) -> Result<Option<(GroupId, u64)>, Unsupported> {
+        Err(Unsupported)
     }
 }
 
@@ -52,6 +63,17 @@ impl<T: LogStorage> LogStorage for Bare<T> {
     }
     async fn purge(&mut self, through: LogId) -> Stored<()> {
         self.0.purge(through).await
+    }
+    async fn record_applied(&mut self, _: LogId) {}
+    async fn last_applied(&mut self) -> Result<LogId, Unsupported> {
+        Err(Unsupported)
+    }
+    async fn record_handover(&mut self, _: Vec<u8>) {}
+    async fn last_handover(&mut self) -> Result<Vec<u8>, Unsupported> {
+        Err(Unsupported)
+    }
+    async fn erase(&mut self, _: Erasure) -> Result<bool, StorageError> {
+        Err(StorageError::Unsupported)
     }
 }
 
@@ -84,6 +106,9 @@ impl<T: SnapshotStorage> SnapshotStorage for Bare<T> {
     async fn retain(&self, ids: &[u64]) -> Stored<()> {
         self.0.retain(ids).await
     }
+    async fn erase(&self) -> Result<(), StorageError> {
+        Err(StorageError::Unsupported)
+    }
 }
 
 impl<T: GroupStorage> GroupStorage for Bare<T> {
@@ -92,6 +117,18 @@ impl<T: GroupStorage> GroupStorage for Bare<T> {
     }
     fn remove(&self, group: GroupId) -> Stored<()> {
         self.0.remove(group)
+    }
+    fn stored_groups(&self) -> Result<Vec<GroupId>, StorageError> {
+        Err(StorageError::Unsupported)
+    }
+    fn protect_replicas(&self, _: &[GroupId]) -> Result<(), Unsupported> {
+        Err(Unsupported)
+    }
+    fn damage(&self, _: GroupId) -> Result<Option<GroupDamage>, Unsupported> {
+        Err(Unsupported)
+    }
+    fn repair(&self, _: GroupId, _: Duration) -> Result<(), StorageError> {
+        Err(StorageError::Unsupported)
     }
 }
 
@@ -145,5 +182,9 @@ impl Runtime for Threads {
     }
     fn random(&self) -> u64 {
         self.0.random()
+    }
+    fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) -> Result<(), Unsupported> {
+        self.spawn(name, Affinity::Any, task);
+        Err(Unsupported)
     }
 }

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::simulation::{Chance, engine::Process};
 use raft_actor::{
-    GroupId, LogIndex, NodeId,
+    GroupId, LogIndex, NodeId, Unsupported,
     core::Effect,
     entry::Payload,
     runtime::{Affinity, BlockingWork, BoxFuture, Runtime, SharedRuntime, Timer, timeout},
@@ -130,6 +130,11 @@ impl Runtime for Build {
 
     fn random(&self) -> u64 {
         self.0.random()
+    }
+
+    fn spawn_apart(&self, name: &'static str, task: BoxFuture<'static, ()>) -> Result<(), Unsupported> {
+        self.spawn(name, Affinity::Any, task);
+        Err(Unsupported)
     }
 }
 

@@ -8,7 +8,7 @@ use crate::simulation::{
 };
 use parking_lot::Mutex;
 use raft_actor::{
-    GroupId, NodeId,
+    GroupId, NodeId, Unsupported,
     runtime::SharedRuntime,
     storage::{GroupDamage, GroupStorage, StorageError, Storages},
 };
@@ -81,6 +81,18 @@ impl GroupStorage for Separate {
     fn stored_groups(&self) -> Result<Vec<GroupId>, StorageError> {
         Ok(self.disks.separate.lock().keys().copied().collect())
     }
+
+    fn protect_replicas(&self, _: &[GroupId]) -> Result<(), Unsupported> {
+        Err(Unsupported)
+    }
+
+    fn damage(&self, _: GroupId) -> Result<Option<GroupDamage>, Unsupported> {
+        Err(Unsupported)
+    }
+
+    fn repair(&self, _: GroupId, _: Duration) -> Result<(), StorageError> {
+        Err(StorageError::Unsupported)
+    }
 }
 
 /// Reports the calls of each group to the monitor of that group.
@@ -99,11 +111,11 @@ impl GroupStorage for MonitoredGroups {
         self.0.stored_groups()
     }
 
-    fn protect_replicas(&self, unused: &[GroupId]) {
-        self.0.protect_replicas(unused);
+    fn protect_replicas(&self, unused: &[GroupId]) -> Result<(), Unsupported> {
+        self.0.protect_replicas(unused)
     }
 
-    fn damage(&self, group: GroupId) -> Option<GroupDamage> {
+    fn damage(&self, group: GroupId) -> Result<Option<GroupDamage>, Unsupported> {
         self.0.damage(group)
     }
 
