@@ -28,7 +28,10 @@ use self::{
 };
 use crate::{
     runtime::SharedRuntime,
-    status::{Alarm, ArchiveStatus, problems::ProblemKind},
+    status::{
+        ArchiveStatus,
+        problems::{Problem, ProblemKind},
+    },
     transport::Transport,
     types::ClusterId,
 };
@@ -76,17 +79,16 @@ impl Backups {
         self.archiver.as_ref().map(|it| it.state().status(self.runtime.now()))
     }
 
-    /// Returns the warnings for health.
-    pub fn alarms(&self) -> Vec<Alarm> {
-        let archive = self.archiver.as_ref().and_then(|it| it.state().alarm());
-        self.progress.alarm(self.runtime.now()).into_iter().chain(archive).collect()
-    }
-
-    /// Returns the notices for the status.
-    pub fn notices(&self) -> Vec<(ProblemKind, String)> {
-        let local = self.progress.local_notice().map(|message| (ProblemKind::BackupsAreLocal, message));
-        let archive = self.archiver.iter().flat_map(|it| it.state().notices(self.runtime.now()));
-        local.into_iter().chain(archive).collect()
+    /// Returns the alarms and the notices.
+    pub fn problems(&self) -> Vec<Problem> {
+        let now = self.runtime.now();
+        let mut problems = Vec::from_iter(self.progress.alarm(now));
+        problems.extend(self.progress.local_notice().map(|it| ProblemKind::BackupsAreLocal.with(it)));
+        if let Some(archiver) = &self.archiver {
+            let state = archiver.state();
+            problems.extend(state.alarm().into_iter().chain(state.notices(now)));
+        }
+        problems
     }
 }
 

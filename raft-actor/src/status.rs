@@ -1,13 +1,11 @@
 //! The status of a node: its role, its log, its members, and problems that need attention. [`Health`]
 //! combines the statuses of all nodes.
 
-mod application_alarms;
 mod cause;
 mod comparison;
 mod evidence;
 mod group_health;
 mod health;
-mod log_alarms;
 #[allow(missing_docs, reason = "the book explains each method")]
 pub(crate) mod missing;
 #[allow(missing_docs, reason = "the book explains each problem")]

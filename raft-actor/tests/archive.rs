@@ -106,12 +106,14 @@ impl Run {
             let claim = backups.archive().unwrap();
             let is_recent =
                 claim.end_seconds.is_some_and(|it| it + 2 * ARCHIVE_INTERVAL.as_secs() >= site.now() / 1000);
-            claim.start_seconds.is_some() && is_recent && backups.alarms().is_empty()
+            claim.start_seconds.is_some()
+                && is_recent
+                && !backups.problems().iter().any(|it| it.kind.is_alarm())
         };
         let began = site.now();
         while !site.running.values().all(|it| is_whole(&it.backups)) {
             let claims =
-                Vec::from_iter(site.running.values().map(|it| (it.backups.archive(), it.backups.alarms())));
+                Vec::from_iter(site.running.values().map(|it| (it.backups.archive(), it.backups.problems())));
             assert!(site.now() - began < 3 * BACKUP_INTERVAL.as_millis() as u64, "no repair: {claims:#?}");
             site.wait(SECOND).await;
         }
@@ -315,7 +317,7 @@ fn a_repair_that_fails_raises_the_alarm_until_one_works() {
         assert!(run.site.running.values().all(|it| it.backups.archive().unwrap().has_gap));
         run.site.wait(SECOND * 20).await;
         for running in run.site.running.values() {
-            assert!(running.backups.alarms().iter().any(|it| it.name == "archive_broken"));
+            assert!(running.backups.problems().iter().any(|it| it.kind.name() == "archive_broken"));
         }
         run.on_shares(|it| it.is_read_only = false);
         run.settle().await;
@@ -339,7 +341,9 @@ fn a_slow_listing_ends_the_claim_but_delays_no_upload() {
         }
         run.on_shares(|it| it.stalls_listings = false);
         run.settle().await;
-        assert!(run.site.running.values().all(|it| it.backups.notices().is_empty()));
+        assert!(
+            run.site.running.values().all(|it| it.backups.problems().iter().all(|it| it.kind.is_alarm()))
+        );
     });
 }
 
@@ -363,7 +367,7 @@ fn shards_keep_their_newest_backups_despite_outages_and_have_no_archive() {
             (contents.failure_percent, contents.is_stalled) = (percent, stalls);
             *share.contents() = contents;
             site.wait(BACKUP_INTERVAL * 2).await;
-            let is_overdue = nodes[0].1.alarms().iter().any(|it| it.name == "backup_overdue");
+            let is_overdue = nodes[0].1.problems().iter().any(|it| it.kind.name() == "backup_overdue");
             assert!(percent == 20 || is_overdue == (percent == 100 || stalls), "{percent} {stalls}");
         }
         site.wait(BACKUP_INTERVAL * 2).await;

@@ -3,7 +3,7 @@
 use parking_lot::Mutex;
 
 use crate::{
-    status::{Alarm, problems::ProblemKind},
+    status::problems::{Problem, ProblemKind},
     types::Time,
 };
 
@@ -73,7 +73,7 @@ impl Progress {
         self.0.lock().newest
     }
 
-    pub(super) fn alarm(&self, now: Time) -> Option<Alarm> {
+    pub(super) fn alarm(&self, now: Time) -> Option<Problem> {
         let state = self.0.lock();
         if state.overdue_at.is_none_or(|at| at > now) {
             let message = format!(
@@ -82,14 +82,14 @@ impl Progress {
                  and at the latest with its next backup.",
                 state.retention_error.as_ref()?
             );
-            return Some(ProblemKind::BackupsNotDeleted.alarm(message));
+            return Some(ProblemKind::BackupsNotDeleted.with(message));
         }
         let cause: &str = state.error.as_deref().unwrap_or("the attempt has not finished");
         let message = format!(
             "The scheduled backup is overdue: {cause}. The node retries by itself. Check the destination in \
              `backup_to`, and read the node's log."
         );
-        Some(ProblemKind::BackupOverdue.alarm(message))
+        Some(ProblemKind::BackupOverdue.with(message))
     }
 }
 
@@ -103,6 +103,6 @@ mod tests {
     fn a_look_that_hangs_raises_the_alarm_until_it_ends() {
         let progress = Progress::default();
         let during = progress.watch(Time(0), async { progress.alarm(Time(0)) }).now_or_never().flatten();
-        assert_eq!((during.unwrap().name.as_str(), progress.alarm(Time(0))), ("backup_overdue", None));
+        assert_eq!((during.unwrap().kind.name(), progress.alarm(Time(0))), ("backup_overdue", None));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Alarm, Cause, Evidence, GroupHealth, Impact, application_alarms, log_alarms, problems, release};
+use super::{Alarm, Cause, Evidence, GroupHealth, Impact, problems, release};
 use crate::types::{GroupId, NodeId, ShardId};
 
 /// The health of a cluster. Tools, probes and metrics all derive from it.
@@ -54,17 +54,15 @@ impl Health {
             let of_logs = evidence.groups.iter().filter_map(|(id, status)| {
                 health.groups.get(id).filter(|group| group.members.contains(*node))?;
                 let group = (health.groups.len() > 1 || id.0 > 0).then_some(*id);
-                let alarms = [log_alarms::of, log_alarms::of_failed_command, log_alarms::of_failed_digest];
-                Some(alarms.map(|alarm| alarm(status, group)))
+                Some(problems::alarms_of_replica(status, group))
             });
-            let of_logs = of_logs.flatten().flatten();
             let of_drill = (has_production && evidence.is_drill()).then(|| {
                 let message = "The setting `drill` is on, but not on all members. While such a node leads, \
                                nothing is delivered. Use the same value on every node.";
                 problems::ProblemKind::PartialDrill.alarm(message)
             });
-            let of_node = application_alarms::of(evidence).into_iter().chain(of_drill);
-            for alarm in evidence.alarms.iter().cloned().chain(of_logs).chain(of_node) {
+            let of_node = problems::alarms_of_application(evidence).into_iter().chain(of_drill);
+            for alarm in evidence.alarms.iter().cloned().chain(of_logs.flatten()).chain(of_node) {
                 health.alarms.entry(alarm).or_default().insert(*node);
             }
         }

@@ -23,7 +23,7 @@ pub(crate) fn report(evidence: &mut BTreeMap<NodeId, Evidence>, elapsed: Duratio
                 skew(&nearest).as_secs_f64(),
                 if own > nearest { "ahead of" } else { "behind" }
             );
-            node.notices.insert(ProblemKind::ClockIsOff.name().to_owned(), message);
+            ProblemKind::ClockIsOff.with(message).add_to(node);
         }
     }
 }

@@ -22,7 +22,7 @@ pub(crate) fn report(evidence: &mut BTreeMap<NodeId, Evidence>) {
         let differences: Vec<String> = differences.collect();
         if !differences.is_empty() {
             let message = format!("{}. Use the same settings on every node.", differences.join("; "));
-            node.notices.insert(ProblemKind::SettingsDiffer.name().to_owned(), message);
+            ProblemKind::SettingsDiffer.with(message).add_to(node);
         }
     }
 }

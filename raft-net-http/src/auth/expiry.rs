@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use raft_actor::{internal::ProblemKind, status::Alarm};
+use raft_actor::internal::{Problem, ProblemKind};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -17,7 +17,7 @@ pub(crate) struct Expiry {
 }
 
 impl Expiry {
-    pub(crate) fn alarm(self, now: SystemTime) -> Option<Alarm> {
+    pub(crate) fn alarm(self, now: SystemTime) -> Option<Problem> {
         let warning = |end: SystemTime| match end.duration_since(now) {
             Err(_) => Some("has expired".to_owned()),
             Ok(left) => match left.as_secs().div_ceil(DAY.as_secs()) {
@@ -34,7 +34,7 @@ impl Expiry {
             format!("The CA {when}. Run `raftctl certs new` in a new directory, and rotate the CA.")
         });
         let message = Vec::from_iter(own.into_iter().chain(authority)).join(" ");
-        (!message.is_empty()).then(|| ProblemKind::CertificateExpires.alarm(message))
+        (!message.is_empty()).then(|| ProblemKind::CertificateExpires.with(message))
     }
 }
 

@@ -15,7 +15,7 @@ use std::{
 use actix_web::rt::net::TcpStream;
 use parking_lot::{Mutex, RwLock};
 use raft_actor::{
-    status::Alarm,
+    internal::Problem,
     transport::TransportError,
     types::{ClusterId, NodeId},
 };
@@ -126,7 +126,7 @@ impl Tls {
         self.0.public.read().clone()
     }
 
-    pub(crate) fn public_alarm(&self) -> Option<Alarm> {
+    pub(crate) fn public_alarm(&self) -> Option<Problem> {
         self.public()?.alarm(SystemTime::now(), &self.current().certificates.chain)
     }
 

@@ -2,13 +2,13 @@
 
 use std::fmt::Debug;
 
-use raft_actor::internal::ProblemKind;
+use raft_actor::internal::Problem;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outlook {
     /// Why the next start would fail.
     pub(crate) obstacles: Vec<String>,
-    pub(crate) notices: Vec<(ProblemKind, String)>,
+    pub(crate) notices: Vec<Problem>,
 }
 
 pub(crate) trait NextStart: Debug + Send + Sync {

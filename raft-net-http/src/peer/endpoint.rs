@@ -29,6 +29,7 @@ use futures_util::{
 use parking_lot::Mutex;
 use raft_actor::{
     FRAMEWORK_VERSION,
+    internal::Problems,
     message::Envelope,
     transport::Inbox,
     types::{ClusterId, NodeId},
@@ -131,10 +132,9 @@ pub struct Endpoint {
     pub(crate) tls: Arc<OnceLock<Tls>>,
     pub(crate) data: Arc<OnceLock<std::path::PathBuf>>,
     pub(crate) init: Arc<OnceLock<crate::backups::init::InitSettings>>,
-    pub(crate) drill_alarm: Arc<OnceLock<raft_actor::status::Alarm>>,
     pub(crate) clients: Arc<OnceLock<Arc<dyn crate::common::client_count::ClientCount>>>,
     pub(crate) backups: Arc<OnceLock<Result<raft_actor::internal::backups::Backups, String>>>,
-    pub(crate) notices: Arc<Mutex<std::collections::BTreeMap<String, String>>>,
+    pub(crate) problems: Problems,
     /// Counts the writes of tasks that serve no request. This is public only for `raft-service`.
     #[doc(hidden)]
     pub writes_without_request: Arc<std::sync::atomic::AtomicU64>,
@@ -161,10 +161,9 @@ impl Endpoint {
             tls,
             data: Arc::default(),
             init: Arc::default(),
-            notices: Arc::default(),
+            problems: Problems::default(),
             writes_without_request: Arc::default(),
             next_start: Arc::default(),
-            drill_alarm: Arc::default(),
             clients: Arc::default(),
             backups: Arc::default(),
         }

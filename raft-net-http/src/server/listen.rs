@@ -14,10 +14,9 @@ use futures_util::future::poll_immediate;
 use parking_lot::Mutex;
 use raft_actor::{
     config::Config,
-    internal::ProblemKind,
     internal::backups::{Backups, Schedule},
+    internal::{Problem, ProblemKind},
     runtime::{BoxFuture, use_batch_scheduling},
-    status::Alarm,
     transport::Transport,
     types::NodeId,
 };
@@ -69,7 +68,7 @@ pub struct Listen {
     /// Whether the node would restore a backup if it were empty.
     pub(crate) restores: bool,
     /// Set if the node is a drill that can't read its backup.
-    pub(crate) drill_alarm: Option<Alarm>,
+    pub(crate) drill_alarm: Option<Problem>,
     /// Set if the node has `Settings`.
     pub(crate) init: Option<InitSettings>,
     pub(crate) http: Option<HttpSettings>,
@@ -210,7 +209,7 @@ impl Listen {
         let tokens = self.guard.tokens().map(|tokens| Arc::new(tokens) as Arc<dyn NextStart>);
         endpoint.next_start.get_or_init(|| tokens.into_iter().chain(self.next_start.clone()).collect());
         if let Some(alarm) = &self.drill_alarm {
-            endpoint.drill_alarm.get_or_init(|| alarm.clone());
+            endpoint.problems.raise(alarm.clone());
         }
         if let Some(init) = &self.init {
             endpoint.init.get_or_init(|| init.clone());

@@ -1,7 +1,7 @@
 //! What a node can run out of: the validity of its certificates, disk space, connections and recent backups.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     fs,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
@@ -9,11 +9,9 @@ use std::{
     time::SystemTime,
 };
 
-use parking_lot::Mutex;
 use raft_actor::{
-    internal::ProblemKind,
-    internal::backups::Backups,
-    status::{Alarm, ArchiveStatus},
+    internal::{Problem, ProblemKind, Problems, backups::Backups},
+    status::ArchiveStatus,
 };
 
 use crate::{
@@ -30,10 +28,8 @@ pub struct Resources {
     init: Arc<OnceLock<InitSettings>>,
     backups: Arc<OnceLock<Result<Backups, String>>>,
     clients: Arc<OnceLock<Arc<dyn ClientCount>>>,
-    drill_alarm: Arc<OnceLock<Alarm>>,
     next_start: Arc<OnceLock<Vec<Arc<dyn NextStart>>>>,
-    /// The messages of [`Endpoint::warn`], by name.
-    notices: Arc<Mutex<BTreeMap<String, String>>>,
+    problems: Problems,
 }
 
 /// The state of the [`Resources`] at one moment.
@@ -51,29 +47,30 @@ pub struct ResourceLevels {
     pub last_backup: Option<SystemTime>,
     /// `None` unless the node archives its log.
     pub archive: Option<ArchiveStatus>,
-    /// A warning for each resource that runs out.
-    pub alarms: Vec<Alarm>,
-    /// See [`Evidence::notices`](raft_actor::status::Evidence::notices).
-    pub notices: BTreeMap<String, String>,
+    /// An alarm for each resource that runs out, and all other problems that the server knows.
+    pub problems: Vec<Problem>,
 }
 
 impl Endpoint {
     /// Returns the resources of this node. They include those that [`run()`](crate::run()) sets later.
     #[doc(hidden)]
     pub fn resources(&self) -> Resources {
-        let (tls, data, next_start) = (self.tls.clone(), self.data.clone(), self.next_start.clone());
-        let (init, backups, notices) = (self.init.clone(), self.backups.clone(), self.notices.clone());
-        let (clients, drill_alarm) = (self.clients.clone(), self.drill_alarm.clone());
-        Resources { tls, data, init, next_start, backups, clients, drill_alarm, notices }
+        Resources {
+            tls: self.tls.clone(),
+            data: self.data.clone(),
+            init: self.init.clone(),
+            backups: self.backups.clone(),
+            clients: self.clients.clone(),
+            next_start: self.next_start.clone(),
+            problems: self.problems.clone(),
+        }
     }
 
     /// Reports a likely mistake that a correct program can also make: once in the log, and as a notice in the
     /// status. This is public only for `raft-service`.
     #[doc(hidden)]
     pub fn warn(&self, kind: ProblemKind, message: &str) {
-        let mut notices = self.notices.lock();
-        if !notices.contains_key(kind.name()) {
-            notices.insert(kind.name().to_owned(), message.to_owned());
+        if self.problems.raise(kind.with(message)) {
             tracing::warn!(notice = kind.name(), "{message}");
         }
     }
@@ -81,9 +78,10 @@ impl Endpoint {
     /// Shows a notice only in the status, or removes it. This is public only for our other crates.
     #[doc(hidden)]
     pub fn set_notice(&self, kind: ProblemKind, message: Option<&str>) {
-        let mut notices = self.notices.lock();
-        notices.remove(kind.name());
-        notices.extend(message.map(|message| (kind.name().to_owned(), message.to_owned())));
+        self.problems.clear(kind);
+        if let Some(message) = message {
+            self.problems.raise(kind.with(message));
+        }
     }
 }
 
@@ -114,38 +112,31 @@ impl Resources {
     pub fn measure(&self) -> ResourceLevels {
         let expiry = self.tls.get().map(Tls::expiry);
         let disk = self.data.get().and_then(|data| fullest_disk(data));
-        let disk_bytes = disk.as_ref().map(|(_, bytes)| *bytes);
-        let expiring = expiry.and_then(|expiry| expiry.alarm(SystemTime::now()));
-        let mut notices = self.notices.lock().clone();
-        let of_backups = self.backups().into_iter().flat_map(Backups::notices);
-        notices.extend(of_backups.map(|(kind, text)| (kind.name().to_owned(), text)));
+        let mut problems = self.problems.current();
+        problems.extend(expiry.and_then(|expiry| expiry.alarm(SystemTime::now())));
+        problems.extend(self.tls.get().and_then(Tls::public_alarm));
+        problems.extend(disk.as_ref().and_then(|(volume, bytes)| disk_alarm(volume, *bytes)));
+        match self.backups.get() {
+            Some(Ok(backups)) => problems.extend(backups.problems()),
+            Some(Err(error)) => problems.push(ProblemKind::BackupOverdue.with(error)),
+            None => {}
+        }
         let full = self.clients.get().and_then(|clients| clients.notice());
-        notices.extend(full.map(|message| (ProblemKind::ConnectionsFull.name().to_owned(), message)));
+        problems.extend(full.map(|message| ProblemKind::ConnectionsFull.with(message)));
         let error = self.tls.get().and_then(Tls::file_error);
         let mut obstacles = Vec::from_iter(error.map(|it| format!("the certificates are unusable: {it}")));
         for outlook in self.next_start.get().into_iter().flatten().map(|it| it.outlook()) {
             obstacles.extend(outlook.obstacles);
-            notices.extend(outlook.notices.into_iter().map(|(kind, text)| (kind.name().to_owned(), text)));
+            problems.extend(outlook.notices);
         }
+        problems.extend(restart_alarm(&obstacles));
         ResourceLevels {
             certificate_expiry: expiry.map(|expiry| expiry.certificate.min(expiry.authority)),
-            disk_bytes,
+            disk_bytes: disk.map(|(_, bytes)| bytes),
             client_connections: self.clients.get().map(|clients| clients.count()),
             last_backup: self.backups().and_then(Backups::newest).map(|it| SystemTime::UNIX_EPOCH + it),
             archive: self.archive(),
-            alarms: [
-                expiring,
-                restart_alarm(&obstacles),
-                self.tls.get().and_then(Tls::public_alarm),
-                disk.and_then(|(volume, bytes)| disk_alarm(&volume, bytes)),
-                self.backups.get().and_then(|it| Some(ProblemKind::BackupOverdue.alarm(it.clone().err()?))),
-                self.drill_alarm.get().cloned(),
-            ]
-            .into_iter()
-            .flatten()
-            .chain(self.backups().into_iter().flat_map(Backups::alarms))
-            .collect(),
-            notices,
+            problems,
         }
     }
 }
@@ -170,16 +161,16 @@ fn fullest_disk(data: &Path) -> Option<(String, (u64, u64))> {
     disks.min_by_key(|(_, bytes)| room(*bytes))
 }
 
-fn restart_alarm(obstacles: &[String]) -> Option<Alarm> {
+fn restart_alarm(obstacles: &[String]) -> Option<Problem> {
     (!obstacles.is_empty()).then(|| {
-        ProblemKind::RestartWouldFail.alarm(format!(
+        ProblemKind::RestartWouldFail.with(format!(
             "A restart would fail: {}. Correct this before you stop the node.",
             obstacles.join("; ")
         ))
     })
 }
 
-fn disk_alarm(volume: &str, (free, size): (u64, u64)) -> Option<Alarm> {
+fn disk_alarm(volume: &str, (free, size): (u64, u64)) -> Option<Problem> {
     let place = if volume.is_empty() { String::new() } else { format!(" of the directory `{volume}`") };
     (free < disk_reserve(size)).then(|| {
         let message = format!(
@@ -187,7 +178,7 @@ fn disk_alarm(volume: &str, (free, size): (u64, u64)) -> Option<Alarm> {
              space or enlarge the volume.",
             free >> 20
         );
-        ProblemKind::DiskAlmostFull.alarm(message)
+        ProblemKind::DiskAlmostFull.with(message)
     })
 }
 

@@ -3,7 +3,11 @@
 
 use std::{fs, io, path::PathBuf};
 
-use raft_actor::{backup::BackupReader, internal::ProblemKind, status::Alarm, types::NodeId};
+use raft_actor::{
+    backup::BackupReader,
+    internal::{Problem, ProblemKind},
+    types::NodeId,
+};
 
 use super::{
     Settings, Values,
@@ -66,10 +70,10 @@ impl Settings {
     }
 
     /// A node that has data needs no backup, but a drill must prove that its backup can be read.
-    pub(super) fn drill_alarm(&self) -> Option<Alarm> {
+    pub(super) fn drill_alarm(&self) -> Option<Problem> {
         let error: String =
             verify(self.restore.as_ref().filter(|_| self.raft.drill && !self.witness)?).err()?;
-        Some(ProblemKind::DrillNotRestored.alarm(format!(
+        Some(ProblemKind::DrillNotRestored.with(format!(
             "This drill serves the data of an earlier start, and {error}. Check the backup, and repeat the \
              drill in an empty directory."
         )))

@@ -71,13 +71,13 @@ impl Started {
         let exists = || edited.and_then(|it| it.file.as_ref()?.try_exists().ok()) != Some(false);
         match edited.map_or(Ok(self.lacks_join), |origin| self.read_again(origin)) {
             Ok(false) => {}
-            Ok(true) => outlook.notices.push((ProblemKind::JoinIsOff, JOIN_IS_OFF.to_owned())),
+            Ok(true) => outlook.notices.push(ProblemKind::JoinIsOff.with(JOIN_IS_OFF)),
             Err(problems) if content.is_none() && exists() => outlook.obstacles.extend(problems),
             // This is no alarm, because a rolling upgrade can install the file of the next build first.
             Err(problems) => {
                 let problems = problems.join("; ");
                 let message = format!("This build could not restart with its edited settings: {problems}.");
-                outlook.notices.push((ProblemKind::SettingsAreInvalid, message));
+                outlook.notices.push(ProblemKind::SettingsAreInvalid.with(message));
             }
         }
         outlook

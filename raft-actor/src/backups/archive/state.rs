@@ -6,7 +6,10 @@ use std::{collections::VecDeque, time::Duration};
 use super::timeline::Mark;
 use crate::{
     backups::catalog::History,
-    status::{Alarm, ArchiveStatus, problems::ProblemKind},
+    status::{
+        ArchiveStatus,
+        problems::{Problem, ProblemKind},
+    },
     types::{LogIndex, Time},
 };
 
@@ -248,9 +251,9 @@ impl State {
         }
     }
 
-    pub(crate) fn alarm(&self) -> Option<Alarm> {
+    pub(crate) fn alarm(&self) -> Option<Problem> {
         self.is_broken.then(|| {
-            ProblemKind::ArchiveBroken.alarm(format!(
+            ProblemKind::ArchiveBroken.with(format!(
                 "The log archive does not continue from the newest backup, so a restore would lack recent \
                  writes{}. The last repair by a new backup has failed or not lasted, and the node tries \
                  again within an hour. Check `backup_to`, and read the node's log.",
@@ -259,14 +262,14 @@ impl State {
         })
     }
 
-    pub(crate) fn notices(&self, now: Time) -> Vec<(ProblemKind, String)> {
+    pub(crate) fn notices(&self, now: Time) -> Vec<Problem> {
         let (grace, cause) = (self.grace(), self.cause());
         let behind: Option<String> = match self.status(now).unsaved_seconds > grace.as_secs() {
             true => Some(format!("The log archive lacks this node's entries of more than {grace:?}")),
             false => self.has_lapsed(now).then(|| "This node can't check the log archive".to_owned()),
         };
         let behind =
-            behind.map(|it| (ProblemKind::ArchiveIsBehind, format!("{it}{cause}. Check `backup_to`.")));
+            behind.map(|it| ProblemKind::ArchiveIsBehind.with(format!("{it}{cause}. Check `backup_to`.")));
         let gaps: Option<&str> = match self.has_gap {
             true => Some(
                 "The log archive has a gap, or has lost its newest backup, so a restore would lack recent \
@@ -277,7 +280,7 @@ impl State {
                  moments. This ends when those backups expire.",
             ),
         };
-        behind.into_iter().chain(gaps.map(|it| (ProblemKind::ArchiveHasGaps, it.to_owned()))).collect()
+        behind.into_iter().chain(gaps.map(|it| ProblemKind::ArchiveHasGaps.with(it))).collect()
     }
 
     fn cause(&self) -> String {

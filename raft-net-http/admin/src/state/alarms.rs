@@ -1,11 +1,14 @@
 //! Collects the problems of this process that Raft can't see.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use actix_web::rt::task::spawn_blocking;
 use futures_util::future::{LocalBoxFuture, join_all};
 use parking_lot::Mutex;
-use raft_actor::{internal::ProblemKind, status::Alarm};
+use raft_actor::{
+    internal::{Problem, ProblemKind},
+    status::Alarm,
+};
 use raft_net_http::internal::{ResourceLevels, Resources};
 use tokio::time::timeout;
 
@@ -38,25 +41,22 @@ impl Alarms {
         timeout(CHECK_TIMEOUT, measure).await.ok().flatten()
     }
 
-    /// Also returns the notices.
-    pub(crate) async fn current(&self) -> (Vec<Alarm>, BTreeMap<String, String>) {
-        let late = |what: &str| {
-            let message = format!(
-                "The check of {what} took more than {CHECK_TIMEOUT:?}. Run `raftctl health --wait 1m`, and \
-                 read the node's log if this lasts."
-            );
-            vec![ProblemKind::CheckTimedOut.alarm(message)]
-        };
+    /// Returns the alarms of the application, and the problems of the resources.
+    pub(crate) async fn current(&self) -> (Vec<Alarm>, Vec<Problem>) {
         let checks = self.checks.lock().clone();
         let checks = join_all(checks.iter().map(|check| timeout(CHECK_TIMEOUT, check())));
         let (levels, results) = tokio::join!(self.levels(), checks);
-        let (mut alarms, notices) = match levels {
-            Some(levels) => (levels.alarms, levels.notices),
-            None => (late("the free disk space"), BTreeMap::new()),
-        };
-        alarms.extend(
-            results.into_iter().flat_map(|it| it.unwrap_or_else(|_| late("the application's alarms"))),
-        );
-        (alarms, notices)
+        let mut problems = levels.map_or_else(|| vec![late("the free disk space")], |levels| levels.problems);
+        if results.iter().any(Result::is_err) {
+            problems.push(late("the application's alarms"));
+        }
+        (results.into_iter().flatten().flatten().collect(), problems)
     }
+}
+
+fn late(what: &str) -> Problem {
+    ProblemKind::CheckTimedOut.with(format!(
+        "The check of {what} took more than {CHECK_TIMEOUT:?}. Run `raftctl health --wait 1m`, and read the \
+         node's log if this lasts."
+    ))
 }

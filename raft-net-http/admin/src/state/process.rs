@@ -12,7 +12,7 @@ use raft_actor::{
     Config, FRAMEWORK_VERSION,
     events::EventKind,
     groups::Groups,
-    internal::{ProblemKind, build_id, missing::METHODS},
+    internal::{ProblemKind, build_id, notices_of_statuses},
     node::AnyNode,
     status::{Evidence, Status},
     types::{ClusterId, GroupId, NodeId, Role},
@@ -138,51 +138,20 @@ impl Process {
     /// Returns the input of the health model.
     pub(crate) async fn evidence(&self) -> Evidence {
         // The alarms can take a while, and the statuses must be fresh.
-        let (alarms, notices) = self.alarms.current().await;
+        let (alarms, mut problems) = self.alarms.current().await;
         let mut evidence = self.nodes.evidence().await;
         evidence.alarms.extend(alarms);
-        evidence.notices.extend(notices);
-        if evidence.is_drill() {
-            let message = "This is a drill: no outbox is delivered, no leader task runs, and no scheduled \
-                           backup is saved. To make it production, delete the file `.drill` in each data \
-                           directory, and restart without the setting `drill`.";
-            evidence.notices.insert(ProblemKind::Drill.name().to_owned(), message.to_owned());
-        }
-        // One user must not be able to make the cluster unhealthy, so this is no alarm.
-        if evidence.groups.values().any(|it| it.lacks_room_for_user_keys) {
-            let message = "A user's writes with a new idempotency key were refused within the last minute. \
-                           Raise `idempotency_user_keys_max`, or lower `idempotency_key_lifetime`.";
-            evidence.notices.insert(ProblemKind::UserKeysFull.name().to_owned(), message.to_owned());
-        }
-        // A backlog can be deliberate, and must not block the rolling upgrade that fixes `fire`.
-        if evidence.groups.values().any(|it| it.has_overdue_deadlines) {
-            let message = "Deadlines are overdue by more than ten seconds, so `fire` runs before every \
-                           write. If it waits for room in an outbox, run `raftctl outbox`, and check the \
-                           receiver. Otherwise, check that `fire` removes what is due.";
-            evidence.notices.insert(ProblemKind::DeadlinesAreOverdue.name().to_owned(), message.to_owned());
-        }
-        if evidence.groups.values().any(|it| it.is_fire_slow) {
-            let message = "The application's `fire` is slow, and delays reads and writes. Let each call \
-                           handle a bounded number of deadlines, and stop at a full outbox. Unless the state \
-                           is a store, change `fire` only behind `at.version`.";
-            evidence.notices.insert(ProblemKind::FireIsSlow.name().to_owned(), message.to_owned());
-        }
-        if evidence.groups.values().any(|it| it.logs_commands && it.role == Role::Leader) {
-            let message = "The store still logs commands, so `apply` must be deterministic, and a refusal \
-                           keeps its writes. It switches to rows once all members run this release without \
-                           `version_max`.";
-            evidence.notices.insert(ProblemKind::CommandsAreLogged.name().to_owned(), message.to_owned());
-        }
+        problems.extend(notices_of_statuses(&evidence));
         // The counts of the replicas differ, so each of them would add a line.
         if let Some(own) =
             self.tables.get().filter(|_| evidence.groups.values().any(|it| it.role == Role::Leader))
         {
-            evidence.notices.extend(tables::notices(&own.list()));
+            problems.extend(tables::notices(&own.list()));
         }
-        evidence.notices.extend([overload(&evidence), slow_read(&evidence)].into_iter().flatten());
-        evidence
-            .notices
-            .extend(missing_methods(&evidence).filter(|_| self.omits_missing_methods.get().is_none()));
+        if self.omits_missing_methods.get().is_some() {
+            problems.retain(|problem| problem.kind != ProblemKind::MethodsAreMissing);
+        }
+        problems.into_iter().for_each(|problem| problem.add_to(&mut evidence));
         // A sharded node reports its own settings, which differ from those of group 0.
         if let Some(node) = self.nodes.main_group().filter(|_| evidence.settings.is_empty()) {
             evidence.settings = node.known_config().map(Config::common_settings).unwrap_or_default();
@@ -227,32 +196,4 @@ impl Process {
             rt::spawn(record);
         }
     }
-}
-
-/// An overloaded node works as well as it can, so this is no alarm.
-fn overload(evidence: &Evidence) -> Option<(String, String)> {
-    let refused: &String = evidence.groups.values().find_map(|it| it.overload.as_ref())?;
-    let message = format!(
-        "Within the last minute, the node has refused {refused}, because they would have waited too long. \
-         Reduce the load, or make these requests cheaper. If they are cheap, check the disks and the network."
-    );
-    Some((ProblemKind::Overloaded.name().to_owned(), message))
-}
-
-fn slow_read(evidence: &Evidence) -> Option<(String, String)> {
-    let read: &String = evidence.groups.values().find_map(|it| it.slow_read.as_ref())?;
-    let message = format!(
-        "Within the last minute, {read}. Let it read less, for example one page of rows. Commands wait for a \
-         slow read, unless the state is in the store."
-    );
-    Some((ProblemKind::ReadIsSlow.name().to_owned(), message))
-}
-
-/// Returns the notice that names the features which the program's own parts lack.
-fn missing_methods(evidence: &Evidence) -> Option<(String, String)> {
-    let lacks = |name: &str| evidence.groups.values().any(|it| it.missing_methods.contains(name));
-    let missing = METHODS.iter().filter(|(name, _)| lacks(name));
-    let list = Vec::from_iter(missing.map(|(name, feature)| format!("{feature} (`{name}`)"))).join("; ");
-    let message = format!("These features are off, because a part of the program lacks a method: {list}.");
-    (!list.is_empty()).then(|| (ProblemKind::MethodsAreMissing.name().to_owned(), message))
 }

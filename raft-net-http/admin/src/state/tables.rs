@@ -2,7 +2,7 @@
 
 use actix_web::web::Bytes;
 use futures_util::{future::LocalBoxFuture, stream::LocalBoxStream};
-use raft_actor::internal::{ProblemKind, TableInfo, TableState};
+use raft_actor::internal::{Problem, ProblemKind, TableInfo, TableState};
 use raft_actor_protocol::{
     ApiError,
     internal::tables::{Batch, BatchChecked, RowChange, RowChanged, RowsPage, RowsRequest},
@@ -33,7 +33,7 @@ pub trait Tables: Send + Sync {
 }
 
 /// Viewers see these, so they have only counts.
-pub(super) fn notices(tables: &[TableInfo]) -> impl Iterator<Item = (String, String)> {
+pub(super) fn notices(tables: &[TableInfo]) -> impl Iterator<Item = Problem> {
     let (mut changes, mut problems): (Vec<String>, Vec<String>) = Default::default();
     for TableInfo { name, state, .. } in tables {
         match state {
@@ -51,7 +51,5 @@ pub(super) fn notices(tables: &[TableInfo]) -> impl Iterator<Item = (String, Str
         }
     }
     let all = [(ProblemKind::TablesAreChanging, changes), (ProblemKind::IndexHasDuplicates, problems)];
-    all.into_iter()
-        .filter(|(_, texts)| !texts.is_empty())
-        .map(|(kind, texts)| (kind.name().to_owned(), texts.join(" ")))
+    all.into_iter().filter(|(_, texts)| !texts.is_empty()).map(|(kind, texts)| kind.with(texts.join(" ")))
 }

@@ -35,7 +35,7 @@ impl Tls {
         match self.0 {}
     }
 
-    pub(crate) fn public_alarm(&self) -> Option<raft_actor::status::Alarm> {
+    pub(crate) fn public_alarm(&self) -> Option<raft_actor::internal::Problem> {
         match self.0 {}
     }
 

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use raft_actor::{internal::ProblemKind, status::Alarm};
+use raft_actor::internal::{Problem, ProblemKind};
 use raft_actor_protocol::{
     certificates::{Certificates, CredentialError},
     internal::at,
@@ -66,12 +66,12 @@ impl Public {
 
     /// Public certificates can live for mere days, and their clients renew them after two thirds of that
     /// time. So the warning begins in the last tenth.
-    pub(super) fn alarm(&self, now: SystemTime, own: &[CertificateDer<'_>]) -> Option<Alarm> {
+    pub(super) fn alarm(&self, now: SystemTime, own: &[CertificateDer<'_>]) -> Option<Problem> {
         // One reload can fall into a copy.
         if self.failures.load(Ordering::Relaxed) > 1 {
             let message =
                 "The files in `public_certs` are unusable, so the node could not restart. See its log.";
-            return Some(ProblemKind::PublicCertificateUnusable.alarm(message));
+            return Some(ProblemKind::PublicCertificateUnusable.with(message));
         }
         let names = Names::of(&self.certificates.chain);
         if names.iter().all(|name| is_valid_for(own, name)) {
@@ -80,7 +80,7 @@ impl Public {
                  Issue the one in `certs` without these names.",
                 names.describe()
             );
-            return Some(ProblemKind::PublicCertificateUnused.alarm(message));
+            return Some(ProblemKind::PublicCertificateUnused.with(message));
         }
         let [start, end] = self.validity;
         let state = match end.duration_since(now) {
@@ -90,7 +90,7 @@ impl Public {
             Ok(_) => return None,
         };
         let message = format!("The public certificate {state}. Renew the files in `public_certs`.");
-        Some(ProblemKind::PublicCertificateExpires.alarm(message))
+        Some(ProblemKind::PublicCertificateExpires.with(message))
     }
 }
 

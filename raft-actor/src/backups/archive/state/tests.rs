@@ -73,7 +73,7 @@ impl Scene {
     }
 
     fn report(&self) -> (Option<u64>, bool) {
-        let has_gaps = self.state.notices(self.now).iter().any(|it| it.0.name() == "archive_has_gaps");
+        let has_gaps = self.state.notices(self.now).iter().any(|it| it.kind.name() == "archive_has_gaps");
         (self.state.status(self.now).start_seconds, has_gaps)
     }
 }
