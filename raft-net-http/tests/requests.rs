@@ -16,7 +16,7 @@ fn endpoint(node: raft_actor::NodeId) -> Endpoint {
 #[tokio::test]
 async fn a_node_receives_all_answers_to_its_request() {
     let endpoint_2 = endpoint(TWO);
-    endpoint_2.respond_with(|request| {
+    endpoint_2.respond_with(|request, _| {
         let (sender, answers) = mpsc::channel(2);
         for word in request.split(' ') {
             sender.try_send(word.to_owned()).expect("there is room for two words");
@@ -36,7 +36,7 @@ async fn a_node_receives_all_answers_to_its_request() {
 async fn a_responder_notices_that_the_other_node_no_longer_listens() {
     let (closed, mut is_closed) = mpsc::channel(1);
     let endpoint_2 = endpoint(TWO);
-    endpoint_2.respond_with(move |_| {
+    endpoint_2.respond_with(move |_, _| {
         let ((sender, answers), closed) = (mpsc::channel::<String>(1), closed.clone());
         actix_web::rt::spawn(async move {
             sender.closed().await;

@@ -79,7 +79,7 @@ impl TransportFixture for Http {
         let address = self.addresses.get(&node).copied().unwrap_or_else(crate::ports::reserve);
         // Responds as `raft-actor-admin` does: the second response is the evidence.
         let source = inbox.inbox.clone();
-        endpoint.respond_with(move |_| {
+        endpoint.respond_with(move |_, _| {
             let (sender, responses) = tokio::sync::mpsc::channel(2);
             let evidence = serde_json::json!({ "Ok": source.evidence().now_or_never() });
             [String::new(), evidence.to_string()].into_iter().for_each(|it| sender.try_send(it).unwrap());

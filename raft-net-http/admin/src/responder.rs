@@ -5,6 +5,7 @@ use std::sync::Arc;
 use actix_web::rt;
 use raft_actor::types::GroupId;
 use raft_actor_protocol::{ApiError, error::ErrorKind};
+use serde::Serialize;
 use tokio::sync::mpsc;
 
 use crate::{
@@ -18,10 +19,11 @@ use crate::{
 /// Returns the function that answers the questions of other nodes.
 pub(crate) fn responder(
     process: Arc<Process>,
-) -> impl Fn(String) -> mpsc::Receiver<String> + Send + Sync + 'static {
-    move |question| {
+) -> impl Fn(String, &str) -> mpsc::Receiver<String> + Send + Sync + 'static {
+    move |question, release| {
         let (sender, answers) = mpsc::channel(events::PIECES_MAX);
         let process = process.clone();
+        let release = release.to_owned();
         rt::spawn(async move {
             let answer = match serde_json::from_str(&question) {
                 Ok(question) => answer(&process, None, question, &sender).await,
@@ -30,7 +32,7 @@ pub(crate) fn responder(
                     Err(ApiError::new(ErrorKind::Unsupported, message))
                 }
             };
-            if let Some(answer) = answer.unwrap_or_else(|error| Some(json(&Err::<(), _>(error)))) {
+            if let Some(answer) = answer.unwrap_or_else(|error| Some(failure(&error, &release))) {
                 // The other node may no longer wait for the answer. That is not an error.
                 let _ = sender.send(answer).await;
             }
@@ -55,29 +57,29 @@ async fn answer(
             let mut evidence = process.evidence().await;
             narrow(&mut evidence, group);
             // The other node may no longer wait for the answer. That is not an error.
-            let _ = stream.send(json(&Ok::<_, ApiError>(process.report(&evidence)))).await;
-            json(&Ok::<_, ApiError>(evidence))
+            let _ = stream.send(success(process.report(&evidence))).await;
+            success(evidence)
         }
-        Question::Status => json(&Ok::<_, ApiError>(local?.status().await)),
-        Question::TransferLeadership { to } => json(&local?.transfer_leadership(to).await),
-        Question::WantVoters(count) => json(&local?.want_voters(count).await),
-        Question::SkipCommand(index) => json(&local?.skip_command(index).await),
-        Question::WaitingEvents(outbox) => json(&outboxes::own_events(&local?, outbox, false).await),
-        Question::FailingEvents(outbox) => json(&outboxes::own_events(&local?, outbox, true).await),
+        Question::Status => success(local?.status().await),
+        Question::TransferLeadership { to } => success(local?.transfer_leadership(to).await?),
+        Question::WantVoters(count) => success(local?.want_voters(count).await?),
+        Question::SkipCommand(index) => success(local?.skip_command(index).await?),
+        Question::WaitingEvents(outbox) => success(outboxes::own_events(&local?, outbox, false).await?),
+        Question::FailingEvents(outbox) => success(outboxes::own_events(&local?, outbox, true).await?),
         Question::SkipEvent { outbox, key } => {
-            json(&outboxes::skip_own(&local?, outbox, vec![key]).await.map(|keys| !keys.is_empty()))
+            success(outboxes::skip_own(&local?, outbox, vec![key]).await.map(|keys| !keys.is_empty())?)
         }
-        Question::SkipEvents { outbox, keys } => json(&outboxes::skip_own(&local?, outbox, keys).await),
-        Question::Fault(kind) => json(&faults::stop_this_process(kind)),
-        Question::ClientAddress => json(&Ok::<_, ApiError>(process.client_address.get())),
-        Question::TakeSnapshot => json(&local?.take_snapshot().await),
-        Question::Candidacy(backup) => json(&process.candidacy(backup).await),
-        Question::Histories => json(&process.histories().await),
-        Question::Found(founding) => json(&process.found(*founding).await),
-        Question::Purge => json(&purge::purge_own(process).await),
-        Question::Digest(time) => json(&local?.digest(time, false).await),
-        Question::DigestInTurn(time) => json(&local?.digest(time, true).await),
-        Question::ChangeMembers(change) => json(&members::carry_out(&local?.node, *change).await),
+        Question::SkipEvents { outbox, keys } => success(outboxes::skip_own(&local?, outbox, keys).await?),
+        Question::Fault(kind) => success(faults::stop_this_process(kind)?),
+        Question::ClientAddress => success(process.client_address.get()),
+        Question::TakeSnapshot => success(local?.take_snapshot().await?),
+        Question::Candidacy(backup) => success(process.candidacy(backup).await?),
+        Question::Histories => success(process.histories().await?),
+        Question::Found(founding) => success(process.found(*founding).await?),
+        Question::Purge => success(purge::purge_own(process).await?),
+        Question::Digest(time) => success(local?.digest(time, false).await?),
+        Question::DigestInTurn(time) => success(local?.digest(time, true).await?),
+        Question::ChangeMembers(change) => success(members::carry_out(&local?.node, *change).await?),
         Question::Events(selection) => {
             // A stream contains only events, so it ends without an error if the group does not run here.
             if let Ok(local) = local {
@@ -86,4 +88,12 @@ async fn answer(
             return Ok(None);
         }
     }))
+}
+
+fn success(answer: impl Serialize) -> String {
+    json(&Ok::<_, ()>(answer))
+}
+
+fn failure(error: &ApiError, release: &str) -> String {
+    json(&Err::<(), _>(error.for_peer(release)))
 }

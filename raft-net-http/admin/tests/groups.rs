@@ -1,12 +1,17 @@
 //! The routes of processes with several Raft groups.
 
+use std::{
+    io::{BufRead, BufReader, Read, Write},
+    net::TcpStream,
+};
+
 use actix_web::rt::System;
 use raft_actor::{GroupId, Position, StateMachine};
 use raft_actor_client::operator::ClusterEvent;
 
 use crate::{
     metrics::samples,
-    support::{Nodes, Queue},
+    support::{CLUSTER, Nodes, Queue},
 };
 
 const HOST: &str = "host: localhost\r\n";
@@ -27,6 +32,41 @@ fn a_request_names_its_group_even_if_the_node_runs_only_one() {
         let answer = nodes.send(1, &format!("GET /raft/v1/{path}"), &format!("{HOST}{header}"), "");
         assert!(answer.starts_with(&format!("HTTP/1.1 {status}")) && answer.contains(words), "{answer}");
     }
+}
+
+/// Returns the answer of node 1 to a request for its status, from node 2 with this release.
+fn status_for_peer(nodes: &Nodes, release: &str) -> String {
+    let mut stream = TcpStream::connect(nodes.address(1)).unwrap();
+    let request = format!(
+        "GET /raft/v1/request HTTP/1.1\r\n{HOST}connection: upgrade\r\nupgrade: websocket\r\n\
+         sec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
+         raft-protocol-version: 1\r\nraft-cluster-id: {CLUSTER}\r\nraft-from-node: 2\r\nraft-to-node: 1\r\n\
+         raft-release: {release}\r\nraft-request: \"status\"\r\n\r\n"
+    );
+    stream.write_all(request.as_bytes()).unwrap();
+    let mut reader = BufReader::new(stream);
+    let head = Vec::from_iter((&mut reader).lines().map(Result::unwrap).take_while(|line| !line.is_empty()));
+    assert!(head[0].starts_with("HTTP/1.1 101"), "{head:?}");
+    // A text frame of at least 126 bytes has its length in two further bytes.
+    let mut header = [0; 4];
+    reader.read_exact(&mut header[..2]).unwrap();
+    let length = if header[1] < 126 {
+        header[1].into()
+    } else {
+        reader.read_exact(&mut header[2..]).unwrap();
+        u16::from_be_bytes([header[2], header[3]])
+    };
+    std::io::read_to_string(reader.take(length.into())).unwrap()
+}
+
+#[test]
+fn a_peer_gets_the_reason_of_an_error_as_a_value_unless_it_runs_0_2() {
+    let nodes = Nodes::start_groups(2, 0, &[&[1, 2], &[1]]);
+    let message = "this program has several Raft groups; name one in the header raft-group";
+    let fields = format!(r#""error":"invalid","message":"{message}","done":"no""#);
+    assert_eq!(status_for_peer(&nodes, "0.2.0"), format!(r#"{{"Err":{{{fields}}}}}"#));
+    let with_reason = format!(r#"{{"Err":{{{fields},"reason":"group_required"}}}}"#);
+    assert_eq!(status_for_peer(&nodes, "0.3.0"), with_reason);
 }
 
 #[test]

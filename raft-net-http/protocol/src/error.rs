@@ -5,6 +5,7 @@ use raft_actor::{
     types::{GroupId, NodeId},
 };
 use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
 
 use crate::{
     paths::FIND_SHARD_PATH,
@@ -25,13 +26,13 @@ pub struct ApiError {
     /// The leader, if the node that answers is not the leader but knows it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leader: Option<NodeId>,
-    /// Only [`ApiError::body`] writes it. This is public only for the other crates of the framework.
+    /// Only [`ApiError::body`] and `for_peer` write it. This is public only for the other crates of the
+    /// framework.
     #[doc(hidden)]
     #[serde(skip)]
     pub reason: Option<Reason>,
 }
 
-/// Between nodes, only the message carries the reason.
 impl<'de> Deserialize<'de> for ApiError {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
@@ -41,9 +42,20 @@ impl<'de> Deserialize<'de> for ApiError {
             done: Done,
             #[serde(default)]
             leader: Option<NodeId>,
+            /// `null` says that the error has no reason. Only a peer of 0.2.0 omits the field.
+            #[serde(default, deserialize_with = "present")]
+            reason: Option<Value>,
         }
-        let ApiError { error, message, done, leader } = ApiError::deserialize(deserializer)?;
-        Ok(Self { error, reason: Reason::of(&message), message, done, leader })
+        fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Value>, D::Error> {
+            Value::deserialize(deserializer).map(Some)
+        }
+        let ApiError { error, message, done, leader, reason } = ApiError::deserialize(deserializer)?;
+        let reason = match reason {
+            // A newer node or the application can name a reason that this release lacks.
+            Some(name) => Reason::deserialize(name).ok(),
+            None => Reason::of(&message),
+        };
+        Ok(Self { error, message, done, leader, reason })
     }
 }
 
@@ -201,6 +213,20 @@ impl ApiError {
 
     fn with_phrase(kind: ErrorKind, reason: Reason, rest: &str) -> ApiError {
         ApiError { reason: Some(reason), ..ApiError::new(kind, [reason.phrase(), rest].concat()) }
+    }
+
+    /// Returns the JSON for another node: this error and its `reason`, which a node of 0.2.0 takes from the
+    /// message instead. This is public only for `raft-actor-admin`.
+    #[doc(hidden)]
+    pub fn for_peer(&self, release: &str) -> impl Serialize + use<'_> {
+        #[derive(Serialize)]
+        struct Answer<'a> {
+            #[serde(flatten)]
+            error: &'a ApiError,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            reason: Option<&'a Option<Reason>>,
+        }
+        Answer { error: self, reason: (!release.starts_with("0.2.")).then_some(&self.reason) }
     }
 
     /// Returns the JSON body of the response: this error, and its `reason` if it has one.

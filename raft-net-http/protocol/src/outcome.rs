@@ -57,11 +57,12 @@ impl Outcome {
             }
             (None, _) => format!("HTTP {status}"),
         };
-        if let Ok(reason) = Reason::deserialize(&json["reason"]) {
+        let reason = Reason::deserialize(&json["reason"]).ok();
+        if let Some(reason) = reason {
             message = reason.mark(message);
         }
         let leader = Deserialize::deserialize(&json["leader"]).ok();
-        let error = ApiError { error: kind, reason: Reason::of(&message), message, done, leader };
+        let error = ApiError { error: kind, reason, message, done, leader };
         Outcome { error, is_explicit: stated.is_some() }
     }
 }
@@ -103,11 +104,12 @@ mod tests {
         for (body, reason) in [
             (json!({ "message": "other words", "reason": "group_required" }), Some(Reason::GroupRequired)),
             (json!({ "message": usual, "reason": "shard_required" }), Some(Reason::ShardRequired)),
-            (json!({ "message": usual }), Some(Reason::GroupRequired)),
             (json!({ "message": "other words", "reason": "from_a_newer_node" }), None),
         ] {
             let Outcome { error, .. } = Outcome::of("/", 400, body.to_string().as_bytes());
             assert_eq!((Reason::of(&error.message), error.reason), (reason, reason), "{body}");
         }
+        let without_field = json!({ "message": usual }).to_string();
+        assert_eq!(Outcome::of("/", 400, without_field.as_bytes()).error.reason, None);
     }
 }

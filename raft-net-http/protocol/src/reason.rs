@@ -112,12 +112,11 @@ mod tests {
     #[test]
     fn a_relayed_error_keeps_its_reason() {
         for (name, error, _) in samples() {
-            // Nodes send each other this form.
-            assert_eq!(json!(error).get("reason"), None);
+            assert_eq!(json!(error.for_peer("0.2.0")).get("reason"), None);
             // A client passes the message on in these variants.
             let reason = || error.message.clone();
             for relayed in [
-                ApiError::deserialize(json!(error)).unwrap(),
+                ApiError::deserialize(json!(error.for_peer("0.2.0"))).unwrap(),
                 WriteError::Rejected { reason: reason() }.into(),
                 WriteError::Unreachable { reason: reason() }.into(),
                 ReadError::Rejected { reason: reason() }.into(),
@@ -126,6 +125,18 @@ mod tests {
                 assert_eq!(json!(relayed.body())["reason"], name);
             }
         }
+    }
+
+    #[test]
+    fn a_peer_gets_the_reason_as_a_value_whatever_the_message_says() {
+        let reworded = ApiError { message: "other words".to_owned(), ..ApiError::group_required() };
+        let without_reason = ApiError::new(ErrorKind::Invalid, ApiError::group_required().message);
+        for error in [reworded, without_reason] {
+            assert_eq!(ApiError::deserialize(json!(error.for_peer("0.3.0"))).unwrap(), error);
+        }
+        let mut newer = json!(ApiError::group_required());
+        newer["reason"] = json!("from_a_newer_node");
+        assert_eq!(ApiError::deserialize(newer).unwrap().reason, None);
     }
 
     #[test]

@@ -56,8 +56,12 @@ impl Endpoint {
     }
 
     /// Answers requests that other nodes send with [`Endpoint::request`]. `respond` runs on a thread of the
-    /// HTTP server, and returns a channel for the answers. Only the first call has an effect.
-    pub fn respond_with(&self, respond: impl Fn(String) -> mpsc::Receiver<String> + Send + Sync + 'static) {
+    /// HTTP server. It gets the request and the sender's release, and returns a channel for the answers. Only
+    /// the first call has an effect.
+    pub fn respond_with(
+        &self,
+        respond: impl Fn(String, &str) -> mpsc::Receiver<String> + Send + Sync + 'static,
+    ) {
         // An error means that the endpoint already has a responder.
         let _ = self.responder.set(Box::new(respond));
     }

@@ -1,4 +1,4 @@
-//! Stores a [`Reason`] in the text of a message. The errors between nodes, the reports of nodes,
+//! Stores a [`Reason`] in the text of a message. The errors from nodes of 0.2.0, the reports of nodes,
 //! `WriteError`, `ReadError` and `ClientError` have no field for it.
 //!
 //! Each reason has a fixed phrase, with which its message begins. Other releases parse the same phrases.

@@ -9,7 +9,9 @@ use tokio::{sync::mpsc, time::timeout};
 use super::{Endpoint, admit::admit, rejection};
 use crate::{
     common::close_after::close_after,
-    peer::handshake::{GREETING_HEADER, JOIN_HEADER, JOIN_WITNESS_HEADER, NO_REQUESTS, REQUEST_HEADER},
+    peer::handshake::{
+        GREETING_HEADER, JOIN_HEADER, JOIN_WITNESS_HEADER, NO_REQUESTS, RELEASE_HEADER, REQUEST_HEADER,
+    },
 };
 
 /// If the other node reads no answer for this long, its connection is closed.
@@ -17,8 +19,9 @@ const STALLED_AFTER: Duration = Duration::from_secs(5);
 
 const NO_JOINS: &str = "it lacks `self_repair`; turn that on, or use `raftctl member add`";
 
-/// Returns the answers to a request. The connection is closed when the sender of this channel is dropped.
-pub(crate) type Responder = Box<dyn Fn(String) -> mpsc::Receiver<String> + Send + Sync>;
+/// Returns the answers to a request from a node of the given release. The connection is closed when the
+/// sender of this channel is dropped.
+pub(crate) type Responder = Box<dyn Fn(String, &str) -> mpsc::Receiver<String> + Send + Sync>;
 
 /// `GET /raft/v1/request`: answers a request from [`Endpoint::request`].
 pub(crate) async fn respond(
@@ -35,12 +38,14 @@ pub(crate) async fn respond(
     };
     let join = endpoint.joinable.as_ref().map(|nodes| move |address| admit(nodes, from, address, is_witness));
     let greet = |address| endpoint.discovery.respond(from, address);
+    let release = request.headers().get(RELEASE_HEADER).and_then(|it| it.to_str().ok()).unwrap_or_default();
+    let answer = endpoint.responder.get().map(|responder| move |text| responder(text, release));
     let (header, respond, refusal): (&str, Option<&dyn Fn(String) -> _>, &str) = match joins {
         true => (join_header, join.as_ref().map(|it| it as _), NO_JOINS),
         false if request.headers().contains_key(GREETING_HEADER) => {
             (GREETING_HEADER, Some(&greet), NO_REQUESTS)
         }
-        false => (REQUEST_HEADER, endpoint.responder.get().map(|it| it as _), NO_REQUESTS),
+        false => (REQUEST_HEADER, answer.as_ref().map(|it| it as _), NO_REQUESTS),
     };
     let text = request.headers().get(header).and_then(|value| value.to_str().ok());
     let (Some(text), Some(respond)) = (text, respond) else {
