@@ -218,11 +218,8 @@ impl SessionTable {
     ///
     /// Fails if the data ends too early, or is not a consistent table.
     pub fn read_from(reader: &mut dyn io::Read) -> io::Result<SessionTable> {
-        let (mut table, mut receipts) = read_sessions(reader)?;
-        while let Some(receipt) = receipts.next()? {
-            table.keys.load(receipt).ok_or_else(|| receipts.malformed())?;
-        }
-        Ok(table)
+        let (table, receipts) = read_sessions(reader)?;
+        Ok(SessionTable { keys: KeyTable::read(receipts)?, ..table })
     }
 
     /// Does the same without the memory for the keys.

@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use super::receipts::{Found, Head, Receipt, pack, unpack};
+use super::receipts::{Found, Head, Receipt, expiry, pack, unpack};
 use crate::state_machine::{
     RecordChange,
     key_backend::{CHUNK_PREFIX, ChunkStore},
@@ -144,7 +144,9 @@ impl Chunks {
         let name: Option<Head> = self.chunk_for(head);
         let old: Arc<[u8]> = name.map(|name| self.read(name)).unwrap_or_default();
         let (mut start, mut end) = (0, 0);
-        for (earlier, offset) in unpack(&old).take_while(|it| it.0.head() <= head) {
+        // Comparing the expiry alone is much faster, and decides for most receipts.
+        let is_earlier = |it: Receipt<'_>| it.expires() < expiry(head) || it.head() <= head;
+        for (earlier, offset) in unpack(&old).take_while(|it| is_earlier(it.0)) {
             (start, end) = (if earlier.head() == head { end } else { offset }, offset);
         }
         let mut new = Vec::with_capacity(old.len() + receipt.map_or(0, |it| it.bytes().len() + 10));

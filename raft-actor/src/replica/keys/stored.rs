@@ -20,20 +20,13 @@ use crate::{
 };
 
 /// The version of the keys in a snapshot. They follow the sessions, where older releases accept nothing.
-const FORMAT: u8 = 1;
+pub(super) const FORMAT: u8 = 1;
 
 pub(crate) const IN_SNAPSHOT: &str = "the session table in the snapshot";
 
 impl KeyTable {
-    /// Returns `None` if a receipt is too short, or if two have the same key.
-    pub(crate) fn of(receipts: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Option<KeyTable> {
-        let mut keys = KeyTable::default();
-        receipts.into_iter().try_for_each(|bytes| keys.load(Receipt::of(bytes.as_ref())?))?;
-        Some(keys)
-    }
-
     /// Returns `None` if the table has this key already.
-    pub(crate) fn load(&mut self, receipt: Receipt<'_>) -> Option<()> {
+    fn load(&mut self, receipt: Receipt<'_>) -> Option<()> {
         self.get(receipt.id()).is_none().then(|| {
             self.insert(receipt);
             self.end_batch();

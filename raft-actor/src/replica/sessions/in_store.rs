@@ -18,7 +18,7 @@ impl SessionTable {
         let store = backend.chunks();
         // Both tables together would need twice the memory.
         self.keys = KeyTable::default();
-        let mut loader = Loader::default();
+        let mut loader = Loader::for_store();
         let mut add = |name: &[u8], chunk: &[u8]| Ok(loader.add(name, chunk).ok_or(WRONG)?);
         let records: Records = backend.load_without_chunks(&mut add)?;
         let keys: KeyTable = loader.finish(&*store);
@@ -50,7 +50,7 @@ impl SessionTable {
     ) -> Result<(), StateMachineError> {
         let (table, receipts) = read_sessions(reader)?;
         let records: Records = records.clone().into_iter().chain(table.records(KeyRecords::Unused)).collect();
-        let mut packer = Packer::new(receipts);
+        let mut packer = Packer::new(receipts, Loader::for_store());
         backend.restore_with_chunks(&records, &mut packer)?;
         *self = SessionTable { keys: packer.loader.finish(&*backend.chunks()), ..table };
         Ok(())
