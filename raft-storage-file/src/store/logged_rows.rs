@@ -20,6 +20,8 @@ use crate::store_format::{Raw, append_checksum};
 
 /// How many bytes of entries are merged at most. The applier reads its clock only between two entries.
 pub(super) const MERGED_BYTES: usize = 256 << 10;
+/// No request waits for a replay, and longer merges visit each page of an index less often.
+pub(super) const MERGED_OFFLINE_BYTES: usize = 8 << 20;
 
 type Changed<'a> = (&'a [u8], Option<&'a [u8]>);
 /// The same, with the place of the key in a buffer.

@@ -13,7 +13,7 @@ use raft_actor::{
 use super::{StoreMachine, version_in};
 use crate::store::{
     Store,
-    logged_rows::MERGED_BYTES,
+    logged_rows::{MERGED_BYTES, MERGED_OFFLINE_BYTES},
     rehearsal::Offline,
     run::{Rules, Running, Uncommitted},
     table::Schema,
@@ -68,13 +68,14 @@ impl<S: Store> Executor for StoreMachine<S> {
         let is_switch: bool = !std::mem::replace(&mut self.latest.is_switched, true);
         let (mut last, mut count): (LogIndex, u64) = Default::default();
         let build: Option<u64> = (!self.is_offline).then_some(self.directory.build);
+        let merged_max: usize = if self.is_offline { MERGED_OFFLINE_BYTES } else { MERGED_BYTES };
         self.write(|tables| {
             let (mut merged, mut bytes, mut may_have_members): (Vec<Bytes>, usize, bool) = Default::default();
             while let Some((index, rows)) = source.next_rows()? {
                 (last, count, may_have_members) = (index, count + 1, may_have_members || rows.is_none());
                 bytes += rows.as_ref().map_or(0, Bytes::len);
                 merged.extend(rows);
-                if bytes >= MERGED_BYTES {
+                if bytes >= merged_max {
                     tables.write_logged(&std::mem::take(&mut merged), build)?;
                     bytes = 0;
                 }
