@@ -1,6 +1,6 @@
 //! Reads serde values from MessagePack.
 
-use std::{any::type_name, iter};
+use std::{any::type_name, iter, mem};
 
 use rmp::Marker;
 use serde::{
@@ -40,6 +40,8 @@ pub(super) struct Decoder<'de> {
     pub(super) failed: Option<usize>,
     /// If this is set, an integer may be a whole float. Has the bytes that were left at the start of each.
     pub(super) whole_floats: Option<Vec<usize>>,
+    /// The fields of a struct, from the one that probably comes next. A wrong guess costs only time.
+    fields: &'static [&'static str],
     depth: usize,
     depth_max: usize,
 }
@@ -57,6 +59,7 @@ impl<'de> Decoder<'de> {
             is_flat,
             failed,
             whole_floats: None,
+            fields: &[],
             depth: 0,
             depth_max,
         }
@@ -97,6 +100,16 @@ impl<'de> Decoder<'de> {
             Some(count) if self.open(count) => Ok(Token::SomeNull(count)),
             Some(_) => self.next().map(|_| Token::Null),
         }
+    }
+
+    /// Skips the name of the expected field. Half of all tokens are such names, which need no check of UTF-8.
+    fn take_field(&mut self) -> Option<&'static str> {
+        let name: &'static str = self.fields.first()?;
+        if !self.tokens.take_text(name) {
+            return None;
+        }
+        self.fields = &self.fields[1..];
+        Some(name)
     }
 
     /// Skips a `None`, and returns whether there was one.
@@ -204,9 +217,24 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     typed! { visit:
         deserialize_bool() deserialize_char() deserialize_f32() deserialize_f64()
         deserialize_str() deserialize_bytes()
-        deserialize_unit() deserialize_unit_struct(&'static str) deserialize_identifier()
+        deserialize_unit() deserialize_unit_struct(&'static str) deserialize_map()
         deserialize_seq() deserialize_tuple(usize) deserialize_tuple_struct(&'static str, usize)
-        deserialize_map() deserialize_struct(&'static str, &'static [&'static str])
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        self.struct_variant(fields, visitor)
+    }
+
+    fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        match self.take_field() {
+            Some(name) => visitor.visit_borrowed_str(name),
+            None => self.visit(visitor),
+        }
     }
 
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -284,10 +312,13 @@ impl<'de> VariantAccess<'de> for &mut Decoder<'de> {
 
     fn struct_variant<V: Visitor<'de>>(
         self,
-        _: &'static [&'static str],
+        fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        self.visit(visitor)
+        let outer: &'static [&'static str] = mem::replace(&mut self.fields, fields);
+        let value: Result<V::Value, Error> = self.visit(visitor);
+        self.fields = outer;
+        value
     }
 }
 

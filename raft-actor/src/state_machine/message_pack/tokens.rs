@@ -91,6 +91,20 @@ impl<'a> Tokens<'a> {
         }
     }
 
+    /// Skips this short text if it comes next, and returns whether it did.
+    #[inline]
+    pub(super) fn take_text(&mut self, text: &str) -> bool {
+        let rest: Option<&[u8]> = match self.0.split_first() {
+            Some((marker, rest))
+                if text.len() < 32 && *marker == Marker::FixStr(text.len() as u8).to_u8() =>
+            {
+                rest.strip_prefix(text.as_bytes())
+            }
+            _ => None,
+        };
+        rest.map(|rest| self.0 = rest).is_some()
+    }
+
     pub fn peek(mut self) -> Result<Token<'a>, Error> {
         self.next()
     }
