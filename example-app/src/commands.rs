@@ -201,12 +201,7 @@ fn run_serve(
         }
     };
     logs::start(settings.node.node_id, &settings.log);
-    let run = async {
-        // `serve` repairs and opens the files before its `Service` would check.
-        settings.node.check_peers().await?;
-        serve(&settings).await
-    };
-    actix_web::rt::System::new().block_on(run).unwrap_or_else(cannot_start)
+    actix_web::rt::System::new().block_on(serve(&settings)).unwrap_or_else(cannot_start)
 }
 
 fn check_config(flags: &ArgMatches) -> ExitCode {

@@ -32,11 +32,9 @@ async fn serve(settings: &Settings) -> Result<ExitCode, Box<dyn Error>> {
     // `store/limits.rs` limits the work of each command and read, so a worker thread would only cost time.
     // Without such limits, remove this line: a slow command would delay the heartbeats.
     node.raft.apply_inline = true;
-    let repair = settings.repair_files(false).await?;
     // The store has its own encoding and snapshots. Otherwise, `Service::builder` would provide them.
-    let service =
-        Service::custom(Store::default()).settings(node).storage(settings.open_log()?).start().await?;
-    service.admin().report_startup_repairs(repair);
+    let builder = Service::custom(Store::default()).with_state_in_memory();
+    let service = builder.settings(node).log_options(settings.log_options()).start().await?;
 
     let node = service.node().clone();
     let api = Api::for_node(&node, service.admin(), &settings.node, |store| store.machine().summary());

@@ -3,15 +3,14 @@
 
 use std::path::PathBuf;
 
-use raft_actor::{TokioRuntime, backup::BackupReader, storage::StorageError};
+use raft_actor::backup::BackupReader;
 use raft_actor_client::normalize_log_filter;
 use raft_net_http::settings::{self, DEFINITIONS, Definition, SettingsError, Sources, Values};
-use raft_storage_file::{FileLog, Identity, Options, internal::repair::SelfRepair};
+use raft_storage_file::{FileLog, Identity, Options};
 use tracing_subscriber::{EnvFilter, filter::LevelFilter};
 
-/// The directories inside the data directory of a node.
-pub(crate) const LOG_DIRECTORY: &str = "raft";
-pub(crate) const SNAPSHOTS_DIRECTORY: &str = "snapshots";
+/// The directory of the log inside the data directory of a node.
+const LOG_DIRECTORY: &str = "raft";
 
 /// The settings that only this program has.
 const OWN_DEFINITIONS: &[Definition] = &[
@@ -107,31 +106,14 @@ impl Settings {
         Identity { cluster_id: self.node.cluster_id, node_id: self.node.node_id }
     }
 
-    /// With `self_repair`, repairs damaged files and describes the repair. A `Service` does this only if it
-    /// opens the files itself.
-    pub async fn repair_files(&self, is_sharded: bool) -> Result<Option<String>, StorageError> {
-        if !self.node.raft.self_repair {
-            return Ok(None);
-        }
-        let repair = SelfRepair::new(&self.node.data, self.identity());
-        let repair = if is_sharded { repair.with_shards() } else { repair };
-        repair.run(&self.node.survey(TokioRuntime::current())).await
-    }
-
-    /// Opens the log, with files of `segment_bytes`.
-    pub fn open_log(&self) -> Result<FileLog, StorageError> {
-        let options = Options::default().with_segment_bytes(self.segment_bytes);
-        FileLog::open_with(self.log_directory(), self.identity(), options)
+    /// Returns the options of the log, with files of `segment_bytes`.
+    pub fn log_options(&self) -> Options {
+        Options::default().with_segment_bytes(self.segment_bytes)
     }
 
     /// Returns the directory of the log, inside the data directory.
     pub fn log_directory(&self) -> PathBuf {
         self.node.data.join(LOG_DIRECTORY)
-    }
-
-    /// Returns the directory of the snapshots, inside the data directory.
-    pub fn snapshots_directory(&self) -> PathBuf {
-        self.node.data.join(SNAPSHOTS_DIRECTORY)
     }
 }
 

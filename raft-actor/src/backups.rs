@@ -15,7 +15,7 @@ mod progress;
 pub(crate) mod refusal;
 mod retention;
 pub(crate) mod schedule;
-pub(crate) mod source;
+mod source;
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -24,9 +24,9 @@ use self::{
     destination::{Destination, Files},
     progress::Progress,
     schedule::{Schedule, Scheduler},
-    source::Source,
 };
 use crate::{
+    host::Host,
     runtime::SharedRuntime,
     status::{
         ArchiveStatus,
@@ -48,15 +48,16 @@ impl Backups {
     /// Starts tasks that end with the node. `peers` reaches the settings of the other members.
     pub fn start(
         schedule: Schedule,
-        source: Source,
+        host: Host,
         cluster: ClusterId,
         destination: Arc<dyn Destination>,
         peers: Option<Arc<dyn Transport>>,
     ) -> Backups {
-        let (runtime, files) = (source.runtime().clone(), Files::new(destination));
-        let archiver = source.node().and_then(|node| Archiver::start(node, cluster, &files, schedule));
+        let (runtime, files) = (host.runtime().clone(), Files::new(destination));
+        let archiver =
+            source::main_node(&host).and_then(|node| Archiver::start(node, cluster, &files, schedule));
         let backups = Backups { runtime: runtime.clone(), progress: Arc::default(), archiver };
-        let scheduler = Scheduler { schedule, source, cluster, files, peers, backups: backups.clone() };
+        let scheduler = Scheduler { schedule, host, cluster, files, peers, backups: backups.clone() };
         // The task also runs where it gets no thread of its own.
         let _ = runtime.spawn_apart("backup schedule", Box::pin(scheduler.run()));
         backups

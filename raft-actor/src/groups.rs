@@ -103,10 +103,18 @@ impl Groups {
         transport: impl Transport,
         runtime: impl Runtime,
     ) -> Groups {
-        let runtime: SharedRuntime = Arc::new(runtime);
         let addresses = addresses.into_iter().map(|(node, address)| (node, address.into())).collect();
+        Groups::with_shared(id, addresses, Arc::new(transport), Arc::new(runtime))
+    }
+
+    pub(crate) fn with_shared(
+        id: NodeId,
+        addresses: BTreeMap<NodeId, String>,
+        transport: Arc<dyn Transport>,
+        runtime: SharedRuntime,
+    ) -> Groups {
         let running = Arc::new(RunningGroups::new());
-        let transport = probed(Arc::new(transport), &running.missing);
+        let transport = probed(transport, &running.missing);
         let addresses = Addresses::new(addresses, transport, Arc::downgrade(&running));
         let transport = Arc::new(SharedTransport::new(id, addresses, runtime.clone()));
         Groups { id, runtime, transport, running, observers: Arc::new(|_| None) }

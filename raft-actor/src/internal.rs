@@ -55,7 +55,6 @@ pub mod backups {
         overview::Overview,
         refusal::{Refusal, Target, Way, quoted},
         schedule::Schedule,
-        source::Source,
     };
 }
 
@@ -63,8 +62,11 @@ pub mod execution {
     pub use crate::{executed::*, state_machine::execution::*};
 }
 
-pub mod joining {
-    pub use crate::node::joining::*;
+pub mod host {
+    pub use crate::{
+        host::{Host, data::*, start::*},
+        node::joining::Admission,
+    };
 }
 
 pub mod missing {

@@ -54,6 +54,7 @@ pub(crate) mod shutdown;
 mod backups;
 pub mod client;
 pub mod groups;
+mod host;
 mod replica;
 pub mod sessions;
 pub mod shards;

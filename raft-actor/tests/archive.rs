@@ -16,7 +16,7 @@ use std::{
 use raft_actor::{
     ClusterId, Groups, NodeId, SerdeMachine, ShardedNode,
     backup::BackupReader,
-    internal::backups::{Backups, Chosen, Name, Schedule, Source},
+    internal::backups::{Backups, Chosen, Name, Schedule},
 };
 use raft_actor_testkit::{MemoryGroupStorage, seeds};
 
@@ -359,8 +359,11 @@ fn shards_keep_their_newest_backups_despite_outages_and_have_no_archive() {
                 ShardedNode::<SerdeMachine<ledger::Ledger<0>>>::builder(&groups, MemoryGroupStorage::new());
             let node = builder.config(config()).initial_groups(2).shards(4).start().await.unwrap();
             site.network.attach(id, groups.inbox());
-            let (schedule, source) = (Schedule::of(&config()).unwrap(), Source::Groups(groups));
-            nodes.push((node, Backups::start(schedule, source, ClusterId(1), Arc::new(share.clone()), None)));
+            let schedule = Schedule::of(&config()).unwrap();
+            nodes.push((
+                node,
+                Backups::start(schedule, (&groups).into(), ClusterId(1), Arc::new(share.clone()), None),
+            ));
         }
         for (percent, stalls) in [(0, false), (100, false), (0, true), (20, false), (0, false)] {
             let mut contents = share.contents().clone();

@@ -110,13 +110,18 @@ const LAYERS: &[Layer] = &[
         reason: "shards are an application of groups, and know nothing about Raft",
     },
     Layer {
+        modules: &["host"],
+        imports: &[DATA, TRAITS, &["node", "groups", "shards"]],
+        reason: "a host starts its groups on any runtime, transport and storage",
+    },
+    Layer {
         modules: &["offline"],
         imports: &[DATA, TRAITS, CORE, BACKUP, REPLICA, &["actors", "shards"]],
         reason: "the offline tools read and apply what a node has stored, and start no node",
     },
     Layer {
         modules: &["backups"],
-        imports: &[DATA, TRAITS, EVENTS, BACKUP, &["node", "groups", "shards", "offline"]],
+        imports: &[DATA, TRAITS, EVENTS, BACKUP, &["node", "groups", "shards", "host", "offline"]],
         reason: "backups use a node through its handle, and a destination through its trait",
     },
     Layer {
@@ -131,7 +136,7 @@ const LAYERS: &[Layer] = &[
             TRAITS,
             BACKUP,
             REPLICA,
-            &["node", "notation", "client", "groups", "shards", "offline", "backups"],
+            &["node", "notation", "client", "groups", "shards", "host", "offline", "backups"],
         ],
         reason: "our other crates control a node only through its handles",
     },

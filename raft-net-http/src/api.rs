@@ -69,7 +69,7 @@ pub struct Api<S: BatchStateMachine> {
 }
 
 struct Shared<S: BatchStateMachine> {
-    nodes: Nodes<Node<Sessions<S>>>,
+    nodes: Nodes<Sessions<S>>,
     node_id: NodeId,
     cluster_id: ClusterId,
 }
@@ -86,23 +86,22 @@ impl<S: Queries> Api<S> {
     ///
     /// By default, the routes accept only loopback requests. See [`Api::with_guard`].
     pub fn new(node: &Node<Sessions<S>>, endpoint: &Endpoint) -> Api<S> {
-        Api::for_nodes(Nodes::Single(node.clone()), endpoint)
+        Api::for_nodes(Nodes::single(node), endpoint)
     }
 
     /// Creates the routes of every group whose state machine is `Sessions<S>`, including groups that start or
     /// restart later. Each request must name its group in the header [`GROUP_HEADER`].
     pub fn for_all_groups(groups: &Groups, endpoint: &Endpoint) -> Api<S> {
-        Api::for_nodes(Nodes::Groups(groups.clone()), endpoint)
+        Api::for_nodes(Nodes::running_in(groups.clone()), endpoint)
     }
 
     /// Creates the routes of exactly these nodes. Each request must name its group in the header
     /// [`GROUP_HEADER`]. If groups start or restart later, use [`Api::for_all_groups`].
     pub fn for_groups(groups: impl IntoIterator<Item = Node<Sessions<S>>>, endpoint: &Endpoint) -> Api<S> {
-        let groups = groups.into_iter().map(|node| (node.group(), node)).collect();
-        Api::for_nodes(Nodes::Listed(endpoint.node, groups), endpoint)
+        Api::for_nodes(Nodes::listed(endpoint.node, groups), endpoint)
     }
 
-    fn for_nodes(nodes: Nodes<Node<Sessions<S>>>, endpoint: &Endpoint) -> Api<S> {
+    fn for_nodes(nodes: Nodes<Sessions<S>>, endpoint: &Endpoint) -> Api<S> {
         Api::with_query_route(nodes, endpoint, |shared| operation(shared, query::<S>))
     }
 }
@@ -111,11 +110,11 @@ impl<S: BatchStateMachine> Api<S> {
     /// Does the same as [`Api::new`] for a state machine without [`Queries`]. Clients can open sessions and
     /// write. A query gets an error.
     pub fn without_queries(node: &Node<Sessions<S>>, endpoint: &Endpoint) -> Api<S> {
-        Api::with_query_route(Nodes::Single(node.clone()), endpoint, |_| refuse_queries())
+        Api::with_query_route(Nodes::single(node), endpoint, |_| refuse_queries())
     }
 
     fn with_query_route(
-        nodes: Nodes<Node<Sessions<S>>>,
+        nodes: Nodes<Sessions<S>>,
         endpoint: &Endpoint,
         query_route: fn(Arc<Shared<S>>) -> Operation,
     ) -> Api<S> {

@@ -18,6 +18,7 @@ pub use crate::{
         failure::Refusal,
         head::{get_or_head, head_of_stream},
     },
+    nodes::missing_group,
     peer::{beside_http::BesideHttp, http_addresses::HttpAddresses, requests::Answers},
     server::{
         Embedded, OtherServer,

@@ -37,8 +37,6 @@ pub mod wire;
 pub use api::{Api, ShardApi};
 pub use auth::{tls::Tls, tokens::Tokens};
 pub use common::log_writer::LogWriter;
-#[doc(hidden)]
-pub use nodes::Nodes;
 pub use peer::{
     endpoint::{self, Endpoint},
     transport::{self, HttpTransport},

@@ -1,132 +1,68 @@
-//! The Raft groups that a process serves: one, or several.
+//! The nodes behind the server, and behind the routes for clients.
 
-use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
+use std::{borrow::Cow, collections::BTreeMap};
 
 use raft_actor::{
     Groups,
-    node::{AnyNode, Node, ShutdownOutcome},
+    internal::host::Host,
+    node::{Node, ShutdownOutcome},
     state_machine::BatchStateMachine,
-    status::Evidence,
     types::{GroupId, NodeId},
 };
 use raft_actor_protocol::{ApiError, error::ErrorKind};
 
-/// The nodes behind a set of routes. `N` is a [`Node`] for clients, and an [`AnyNode`] for operators.
-///
-/// This type is public only for `raft-actor-admin`.
-#[non_exhaustive]
-pub enum Nodes<N = Arc<dyn AnyNode>> {
-    /// One group, which requests need not name.
-    Single(N),
-    /// A fixed set of groups on the node with this id.
-    Listed(NodeId, BTreeMap<GroupId, N>),
+/// Finds the node that serves a client's request.
+pub(crate) struct Nodes<S: BatchStateMachine> {
+    /// Serves the requests that name no group. A program with several groups always needs the id, even if
+    /// this process runs only one of them: the request may be meant for a group on other nodes.
+    default: Option<Node<S>>,
+    find: Box<dyn Fn(GroupId) -> Result<Node<S>, ApiError> + Send + Sync>,
+}
+
+impl<S: BatchStateMachine> Nodes<S> {
+    pub(crate) fn single(node: &Node<S>) -> Nodes<S> {
+        Nodes { default: Some(node.clone()), ..Nodes::listed(node.id(), [node.clone()]) }
+    }
+
+    /// A fixed set of groups on the node `id`.
+    pub(crate) fn listed(id: NodeId, nodes: impl IntoIterator<Item = Node<S>>) -> Nodes<S> {
+        let nodes = BTreeMap::from_iter(nodes.into_iter().map(|node| (node.group(), node)));
+        let find = move |group| nodes.get(&group).cloned().ok_or_else(|| missing_group(id, group));
+        Nodes { default: None, find: Box::new(find) }
+    }
+
     /// The groups that run at the time of each request.
-    Groups(Groups),
-}
-
-/// A node, with or without the type of its state machine.
-pub trait Handle: Clone {
-    fn ids(&self) -> (NodeId, GroupId);
-    fn find(groups: &Groups, group: GroupId) -> Option<Self>;
-}
-
-impl<S: BatchStateMachine> Handle for Node<S> {
-    fn ids(&self) -> (NodeId, GroupId) {
-        (self.id(), self.group())
-    }
-
-    fn find(groups: &Groups, group: GroupId) -> Option<Self> {
-        groups.get(group)
-    }
-}
-
-impl Handle for Arc<dyn AnyNode> {
-    fn ids(&self) -> (NodeId, GroupId) {
-        (AnyNode::id(&**self), self.group())
-    }
-
-    fn find(groups: &Groups, group: GroupId) -> Option<Self> {
-        groups.nodes().remove(&group)
-    }
-}
-
-impl<N: Handle> Nodes<N> {
-    /// Returns the node id, which is the same in all groups.
-    pub fn id(&self) -> NodeId {
-        match self {
-            Nodes::Single(node) => node.ids().0,
-            Nodes::Listed(id, _) => *id,
-            Nodes::Groups(groups) => groups.id(),
-        }
-    }
-
-    /// Returns `None` if the set of groups is fixed.
-    pub fn groups(&self) -> Option<&Groups> {
-        if let Nodes::Groups(groups) = self { Some(groups) } else { None }
-    }
-
-    /// Returns the node for a request. A program with several groups always needs the id, even if this
-    /// process runs only one of them: the request may be meant for a group on other nodes.
-    pub fn select(&self, named: Option<GroupId>) -> Result<Cow<'_, N>, ApiError> {
-        let group = match (self, named) {
-            (_, Some(group)) => group,
-            (Nodes::Single(node), None) => return Ok(Cow::Borrowed(node)),
-            (_, None) => return Err(ApiError::group_required()),
-        };
-        let node = match self {
-            Nodes::Single(node) => (node.ids().1 == group).then_some(Cow::Borrowed(node)),
-            Nodes::Listed(_, nodes) => nodes.get(&group).map(Cow::Borrowed),
-            Nodes::Groups(groups) => N::find(groups, group).map(Cow::Owned),
-        };
-        node.ok_or_else(|| {
+    pub(crate) fn running_in(groups: Groups) -> Nodes<S> {
+        let find = move |group| match groups.get(group) {
+            Some(node) => Ok(node),
             // The second lookup tells a group that has just started from one of another type.
-            let has_other_type = |all: &Groups| runs(all, group) && N::find(all, group).is_none();
-            unavailable(self.id(), group, self.groups().is_some_and(has_other_type))
-        })
+            None if groups.nodes().contains_key(&group) => {
+                groups.get(group).ok_or_else(|| group_of_other_type(groups.id(), group))
+            }
+            None => Err(missing_group(groups.id(), group)),
+        };
+        Nodes { default: None, find: Box::new(find) }
+    }
+
+    pub(crate) fn select(&self, named: Option<GroupId>) -> Result<Cow<'_, Node<S>>, ApiError> {
+        match named {
+            Some(group) => (self.find)(group).map(Cow::Owned),
+            None => self.default.as_ref().map(Cow::Borrowed).ok_or_else(ApiError::group_required),
+        }
     }
 }
 
-fn runs(groups: &Groups, group: GroupId) -> bool {
-    groups.nodes().contains_key(&group)
+/// Returns the error of a request for a group that `node` does not run.
+pub fn missing_group(node: NodeId, group: GroupId) -> ApiError {
+    unavailable(node, &format!("does not run group {group}"))
 }
 
-fn unavailable(node: NodeId, group: GroupId, has_other_type: bool) -> ApiError {
-    let problem = match has_other_type {
-        true => format!("runs group {group} as a witness or with another state machine"),
-        false => format!("does not run group {group}"),
-    };
+fn group_of_other_type(node: NodeId, group: GroupId) -> ApiError {
+    unavailable(node, &format!("runs group {group} as a witness or with another state machine"))
+}
+
+fn unavailable(node: NodeId, problem: &str) -> ApiError {
     ApiError::new(ErrorKind::Unavailable, format!("node {node} {problem}; try another node"))
-}
-
-impl Nodes {
-    /// Returns the node of each group, even if it has stopped.
-    pub fn all(&self) -> BTreeMap<GroupId, Arc<dyn AnyNode>> {
-        match self {
-            Nodes::Single(node) => BTreeMap::from([(node.group(), node.clone())]),
-            Nodes::Listed(_, nodes) => nodes.clone(),
-            Nodes::Groups(groups) => groups.nodes(),
-        }
-    }
-
-    /// Returns the only group, or group 0. With shards, that group has every node as a member.
-    pub fn main_group(&self) -> Option<Arc<dyn AnyNode>> {
-        match self {
-            Nodes::Single(node) => Some(node.clone()),
-            nodes => nodes.all().remove(&GroupId(0)),
-        }
-    }
-
-    /// Returns the input of the health model, without alarms.
-    pub async fn evidence(&self) -> Evidence {
-        if let Some(groups) = self.groups() {
-            return groups.evidence().await;
-        }
-        let mut evidence = Evidence::default();
-        for (group, node) in self.all() {
-            evidence.groups.insert(group, node.status().await);
-        }
-        evidence
-    }
 }
 
 /// What [`run()`](crate::run()) serves: a [`Node`], or all [`Groups`] of the process.
@@ -136,53 +72,54 @@ pub trait Served: Clone + Send + Sync + 'static {
     fn accepts_peer(&self, peer: NodeId) -> bool;
     fn stopped(&self) -> impl Future<Output = Option<String>>;
     fn shutdown(&self) -> impl Future<Output = ShutdownOutcome>;
-    /// Returns the nodes for scheduled backups and joins. This method is public only for `raft-service`.
+    /// Returns the host for scheduled backups and joins. This method is public only for `raft-service`.
     #[doc(hidden)]
-    fn served_nodes(&self) -> Option<Nodes> {
+    fn host(&self) -> Option<Host> {
         None
     }
 }
 
+/// Forwards each method of [`Served`] to the method of the same name.
+macro_rules! forward_served {
+    () => {
+        fn id(&self) -> NodeId {
+            Self::id(self)
+        }
+
+        fn accepts_peer(&self, peer: NodeId) -> bool {
+            Self::accepts_peer(self, peer)
+        }
+
+        fn stopped(&self) -> impl Future<Output = Option<String>> {
+            Self::stopped(self)
+        }
+
+        fn shutdown(&self) -> impl Future<Output = ShutdownOutcome> {
+            Self::shutdown(self)
+        }
+    };
+}
+
 impl<S: BatchStateMachine> Served for Node<S> {
-    fn id(&self) -> NodeId {
-        Node::id(self)
-    }
+    forward_served!();
 
-    fn accepts_peer(&self, peer: NodeId) -> bool {
-        Node::accepts_peer(self, peer)
-    }
-
-    fn stopped(&self) -> impl Future<Output = Option<String>> {
-        Node::stopped(self)
-    }
-
-    fn shutdown(&self) -> impl Future<Output = ShutdownOutcome> {
-        Node::shutdown(self)
-    }
-
-    fn served_nodes(&self) -> Option<Nodes> {
-        Some(Nodes::Single(self.into()))
+    fn host(&self) -> Option<Host> {
+        Some(self.into())
     }
 }
 
 impl Served for Groups {
-    fn id(&self) -> NodeId {
-        Groups::id(self)
-    }
+    forward_served!();
 
-    fn accepts_peer(&self, peer: NodeId) -> bool {
-        Groups::accepts_peer(self, peer)
+    fn host(&self) -> Option<Host> {
+        Some(self.into())
     }
+}
 
-    fn stopped(&self) -> impl Future<Output = Option<String>> {
-        Groups::stopped(self)
-    }
+impl Served for Host {
+    forward_served!();
 
-    fn shutdown(&self) -> impl Future<Output = ShutdownOutcome> {
-        Groups::shutdown(self)
-    }
-
-    fn served_nodes(&self) -> Option<Nodes> {
-        Some(Nodes::Groups(self.clone()))
+    fn host(&self) -> Option<Host> {
+        Some(self.clone())
     }
 }

@@ -229,6 +229,19 @@ impl Settings {
         &self,
         mut builder: NodeBuilder<S>,
     ) -> Result<NodeBuilder<S>, Box<dyn Error>> {
+        if builder.id_in_groups().is_none() {
+            builder = builder.members(self.addresses()).transport(self.transport());
+        }
+        self.configure_in_host(builder)
+    }
+
+    /// Does the same as [`Settings::configure`], but keeps the members and the transport. This and
+    /// `addresses` are public only for `raft-service`.
+    #[doc(hidden)]
+    pub fn configure_in_host<S: BatchStateMachine>(
+        &self,
+        mut builder: NodeBuilder<S>,
+    ) -> Result<NodeBuilder<S>, Box<dyn Error>> {
         crate::run::catch_sighup();
         self.record_drill()?;
         let group = builder.id_in_groups();
@@ -236,9 +249,6 @@ impl Settings {
             Some(group) => file.with_added_extension(group.to_string()),
             None => file.clone(),
         };
-        if group.is_none() {
-            builder = builder.members(self.addresses()).transport(self.transport());
-        }
         if self.join {
             builder = builder.join();
         }
@@ -262,7 +272,8 @@ impl Settings {
 
     /// Returns the addresses in `members`. A node that has joined need not be listed there. It then tells its
     /// peers where it listens, unless that is a wildcard address or port 0.
-    fn addresses(&self) -> BTreeMap<NodeId, String> {
+    #[doc(hidden)]
+    pub fn addresses(&self) -> BTreeMap<NodeId, String> {
         let mut addresses: BTreeMap<NodeId, String> = self.members.clone();
         let own: &String = self.peer_address.as_ref().unwrap_or(&self.address);
         if let (true, Ok(own)) = (self.join, Address::parse(own).and_then(Address::for_member)) {
@@ -431,12 +442,8 @@ impl From<&Settings> for Listen {
         });
         let mut members: BTreeMap<NodeId, String> = settings.addresses();
         let address: Option<String> = members.remove(&settings.node_id);
-        listen.join = (!members.is_empty()).then_some(Join {
-            address,
-            members,
-            is_witness: settings.witness,
-            election_timeout_max: settings.raft.election_timeout_max,
-        });
+        listen.join =
+            (!members.is_empty()).then_some(Join { address, members, is_witness: settings.witness });
         listen
     }
 }

@@ -1,25 +1,8 @@
 //! The errors of this crate. Most name the operation and the file.
 
-use std::{error::Error, fmt, io, path::Path};
+use std::{fmt, io, path::Path};
 
-use raft_actor::{internal::ReplicaContents, storage::StorageError};
-
-/// The error of a state on disk that the node may replace once a leader has responded.
-#[derive(Debug)]
-pub struct NeedsLeader {
-    /// Why the state is unusable.
-    pub problem: String,
-    /// What the node would lose with it.
-    pub contents: ReplicaContents,
-}
-
-impl fmt::Display for NeedsLeader {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.problem)
-    }
-}
-
-impl Error for NeedsLeader {}
+use raft_actor::storage::StorageError;
 
 /// Converts an error of the operating system. Adds the operation and the file.
 pub(crate) fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StorageError {

@@ -15,7 +15,6 @@ use crate::{
     tools::read_only_disk::ReadOnlyDisk,
 };
 pub use crate::{
-    error::NeedsLeader,
     layout::{Layout, STORE_FOLDER, STORE_MARKER, is_foreign, store_database},
     tools::{
         convert, inspect, repair,

@@ -7,7 +7,6 @@ mod store;
 use std::{error::Error, process::ExitCode};
 
 use raft_service::CustomShardedService;
-use raft_storage_file::{Options, SharedGroupStorage};
 
 pub use self::store::{Answer, Command, Output, Query, Store, Text};
 use crate::settings::Settings;
@@ -18,11 +17,8 @@ pub async fn serve(
     initial_groups: u32,
     shards: u32,
 ) -> Result<ExitCode, Box<dyn Error>> {
-    let repair = settings.repair_files(true).await?;
-    let options = Options::default().with_segment_bytes(settings.segment_bytes);
-    let storage = SharedGroupStorage::new(&settings.node.data, settings.identity()).with_options(options);
-    let builder = CustomShardedService::<Store>::custom().settings(settings.node.clone()).storage(storage);
-    let service = builder.initial_groups(initial_groups).shards(shards).start().await?;
-    service.admin().report_startup_repairs(repair);
+    let builder = CustomShardedService::<Store>::custom().settings(settings.node.clone());
+    let builder = builder.log_options(settings.log_options()).initial_groups(initial_groups).shards(shards);
+    let service = builder.start().await?;
     Ok(service.with_client_routes().serve(|_| {}).await)
 }

@@ -12,10 +12,11 @@ use super::{
     destination::Files,
     lineage::is_unrecorded,
     name::Name,
-    source::Source,
+    source,
 };
 use crate::{
     config::Config,
+    host::Host,
     membership::Membership,
     node::{AnyNode, archive::BackupNode},
     runtime::{Backoff, sleep, until},
@@ -71,7 +72,7 @@ impl Schedule {
 /// The task that saves the backups of a node. Nothing waits for it, so it can't delay a shutdown.
 pub(super) struct Scheduler {
     pub(super) schedule: Schedule,
-    pub(super) source: Source,
+    pub(super) host: Host,
     pub(super) cluster: ClusterId,
     pub(super) files: Files,
     /// Reaches the admin routes of the other members, if the program has them.
@@ -91,7 +92,7 @@ struct Pace {
 
 impl Scheduler {
     pub(super) async fn run(self) {
-        until(self.source.stopped(), self.repeat()).await;
+        until(source::stopped(&self.host), self.repeat()).await;
     }
 
     async fn repeat(&self) {
@@ -115,7 +116,7 @@ impl Scheduler {
             let wanted: Option<Wanted> = archiver.as_ref().and_then(|it| it.state().wanted(runtime.now()));
             let is_due: bool = pace.done != Some(now.as_secs() / schedule.interval.as_secs());
             let is_open: bool = (is_due || wanted.is_some()) && pace.retry_at <= runtime.now();
-            let Some(node) = is_open.then(|| self.source.node()).flatten() else { continue };
+            let Some(node) = is_open.then(|| source::main_node(&self.host)).flatten() else { continue };
             let members: Membership = node.0.membership().await;
             match schedule.has_turn(&members, node.0.id(), now) {
                 // A node that has missed the last interval does not wait for its turn.
@@ -135,7 +136,7 @@ impl Scheduler {
 
     /// Asks for a backup once a store has applied its switch. Returns whether that is still to come.
     async fn follow_switch(&self) -> bool {
-        let Some((archiver, node)) = self.backups.archiver.as_ref().zip(self.source.node()) else {
+        let Some((archiver, node)) = self.backups.archiver.as_ref().zip(source::main_node(&self.host)) else {
             return false;
         };
         let status: Status = node.0.status().await;
@@ -231,7 +232,7 @@ impl Scheduler {
             Name { cluster: self.cluster, seconds: attempt.now, index: LogIndex(0), node: node.0.id() };
         let room: u64 = attempt.room_for_next().await?;
         self.files.destination.check_writable(&probe.to_string(), room).await?;
-        let (header, content) = self.source.take(node, self.cluster).await?;
+        let (header, content) = source::take(&self.host, node, self.cluster).await?;
         if is_unrecorded(&node.0.status().await, &header.snapshot.membership) {
             return Err(io::Error::other("the new cluster has not recorded its data directories yet"));
         }

@@ -8,7 +8,7 @@ use crate::{
     config::Config,
     error::StartError,
     observer::Observer,
-    runtime::{BoxFuture, Runtime},
+    runtime::{BoxFuture, Runtime, SharedRuntime},
     state_machine::BatchStateMachine,
     storage::{LogStorage, SnapshotStorage, Storages},
     transport::Transport,
@@ -65,6 +65,20 @@ impl<S: BatchStateMachine> NodeBuilder<S> {
     /// Adds the node to the groups of this process.
     pub(crate) fn in_groups(mut self, groups: Arc<RunningGroups>, address: Option<String>) -> NodeBuilder<S> {
         (self.parts.groups, self.parts.process_address) = (Some(groups), address);
+        self
+    }
+
+    /// Sets the parts that the node shares with its host.
+    pub(crate) fn shared_parts(mut self, transport: Arc<dyn Transport>, runtime: SharedRuntime) -> Self {
+        self.parts.transport = Some(transport);
+        self.parts.runtime = Some(runtime);
+        self
+    }
+
+    /// Sets each storage that the builder lacks.
+    pub(crate) fn or_storages(mut self, Storages { log, snapshots }: Storages) -> NodeBuilder<S> {
+        self.parts.storage.get_or_insert(log);
+        self.parts.snapshots.get_or_insert(snapshots.into());
         self
     }
 

@@ -1,7 +1,5 @@
 //! When an empty node asks to join, and what the response means. The caller carries the requests, and the
 //! leader decides, see [`MembershipChange::join`].
-//!
-//! This module is public only for `raft-net-http` and the simulator.
 
 use std::{sync::Arc, time::Duration};
 
@@ -36,7 +34,7 @@ pub enum Admission {
 }
 
 /// Passes the request of the authenticated node `from` through `member` to the leader.
-pub async fn admit(member: &dyn AnyNode, from: NodeId, address: &str, is_witness: bool) -> Admission {
+pub(crate) async fn admit(member: &dyn AnyNode, from: NodeId, address: &str, is_witness: bool) -> Admission {
     // The leader adds an unknown id as a full member.
     if is_witness && !member.membership().await.is_witness(from) {
         return Admission::NotYet(NEW_WITNESS.to_owned());
@@ -54,7 +52,7 @@ pub async fn admit(member: &dyn AnyNode, from: NodeId, address: &str, is_witness
 /// Runs on every node with `self_repair`, and asks once the node is empty and has evidence of its cluster.
 /// Ends when the cluster has committed the node's incarnation, because a new leader can drop the entry that
 /// adds the node. `ask_members` returns what [`admit`] has returned on each member in the node's settings.
-pub async fn ask_to_join<A: Future<Output = Vec<Admission>>, S: Future>(
+pub(crate) async fn ask_to_join<A: Future<Output = Vec<Admission>>, S: Future>(
     node: Arc<dyn AnyNode>,
     election_timeout_max: Duration,
     ask_members: impl Fn() -> A,

@@ -74,9 +74,16 @@ pub struct ShardedNode<S: Sharded>(Arc<Router>, Arc<Restores>, PhantomData<fn(S)
 impl<S: Sharded> ShardedNode<S> {
     /// Returns a builder. The node starts and stops its groups in `groups`, so add no other groups there.
     pub fn builder(groups: &Groups, storage: impl GroupStorage) -> ShardedNodeBuilder<S> {
+        ShardedNode::builder_with_shared(groups, Arc::new(storage))
+    }
+
+    pub(crate) fn builder_with_shared(
+        groups: &Groups,
+        storage: Arc<dyn GroupStorage>,
+    ) -> ShardedNodeBuilder<S> {
         let parts = Parts {
             groups: groups.clone(),
-            storage: Arc::new(storage),
+            storage,
             config: Config::default(),
             initial_groups: 1,
             shards: 256,

@@ -3,15 +3,15 @@
 
 use raft_actor::{
     BatchStateMachine, NodeId, StartError, StateMachine, StateMachineError,
-    internal::{SharedMonitor, execution::Executor},
-    runtime::BoxFuture,
+    internal::{
+        SharedMonitor,
+        execution::Executor,
+        host::{HostError, StateRepairs},
+    },
     state_machine::{RecordChange, Records},
 };
 
-use crate::{
-    release::Release,
-    simulation::{Disk, mixed::Startup},
-};
+use crate::{release::Release, simulation::Disk};
 
 /// The state machine of a workload. It begins with a database of its own, which serves as the reference.
 pub trait StoredMachine: StateMachine {
@@ -43,8 +43,13 @@ impl<Previous: StoredMachine, Current: StoredMachine> StoredMachine for Release<
     }
 }
 
-/// A state machine that the mixed simulation runs as it is.
+/// A state machine that a simulated host runs as it is.
 pub trait SimulatedStore: BatchStateMachine {
-    /// Also returns the description of each repair.
-    fn open(start: &Startup) -> BoxFuture<'_, Result<(Self, Vec<String>), StartError>>;
+    /// Opens the database on the disk of a node, as `HostBuilder::start_node` expects.
+    fn open(
+        node: NodeId,
+        disk: &dyn Disk,
+        self_repair: bool,
+        repairs: StateRepairs<'_>,
+    ) -> Result<Self, HostError>;
 }

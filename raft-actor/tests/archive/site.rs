@@ -14,7 +14,7 @@ use raft_actor::{
     BatchStateMachine, ClusterId, Config, Membership, Node, NodeId, SerdeMachine, Sessions, ShutdownOutcome,
     internal::{
         KeyedRequest,
-        backups::{Backups, Schedule, Source},
+        backups::{Backups, Schedule},
         offline::{Replayer, replayer},
     },
     node::AnyNode,
@@ -156,9 +156,9 @@ impl Site {
         let builder = builder.storage(log).snapshots(snapshots).transport(self.network.transport(id));
         let node = builder.runtime(machine.clone()).start().await.unwrap();
         self.network.attach(id, node.inbox());
-        let (source, share) =
-            (Source::Node(node.for_backups().unwrap()), Arc::new(self.shares[&number].clone()));
-        let backups = Backups::start(Schedule::of(&config()).unwrap(), source, self.cluster, share, None);
+        let share = Arc::new(self.shares[&number].clone());
+        let backups =
+            Backups::start(Schedule::of(&config()).unwrap(), (&node).into(), self.cluster, share, None);
         self.running.insert(number, Running { node: (&node).into(), backups });
         let (clients, clock) = (self.clients.clone(), self.runtime.clone());
         let client = async move {

@@ -11,7 +11,6 @@ const RELEASED: &[&str] = &[
     "macro_rules! __store_tables {",
     // A wrapper that forwards every item of a public trait names them.
     "pub use serde_machine::Codec;",
-    "pub use nodes::Nodes;",
     "pub struct Startup {",
     // A generic caller of `store::simulation` repeats its bound.
     "pub mod stored;",

@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use raft_actor::{
-    GroupId, NodeId,
-    internal::joining::{Admission, admit},
-};
+use raft_actor::{GroupId, NodeId, internal::host::Admission};
 
 use super::{
     machine::Process,
@@ -71,8 +68,7 @@ fn a_removed_node_stays_out_with_and_without_its_data() {
 fn a_witness_is_admitted_only_in_the_place_of_a_witness() {
     plain(&ALL, async |site| {
         site.turn_self_repair_on().await;
-        let ask =
-            |id| site.call(1, async move |it| admit(&*it.replicas()[&MAIN], NodeId(id), "new", true).await);
+        let ask = |id| site.call(1, async move |it| it.host().admit(NodeId(id), "new", true).await);
         site.stop(&[3]);
         let witness = raft_actor::MembershipChange::new().add_witness(NodeId(5), "old");
         site.change(MAIN, witness, |it| it.contains(NodeId(5))).await;

@@ -12,10 +12,10 @@ use async_trait::async_trait;
 use raft_actor::{
     Config, Consistency, GroupId, Groups, Node, NodeId, Position, Queries, ShardId, Sharded, ShardedNode,
     SnapshotView, StateMachine, StateMachineError, Unsupported,
-    internal::joining::{Admission, admit, ask_to_join},
+    internal::host::{Admission, Host},
     message::Envelope,
     node::AnyNode,
-    runtime::{Affinity, Runtime, sleep},
+    runtime::{Affinity, Runtime},
     shards::shard_of,
     status::Evidence,
     storage::{GroupDamage, GroupStorage, StorageError, Storages},
@@ -118,6 +118,13 @@ impl Process {
         }
     }
 
+    pub(super) fn host(&self) -> Host {
+        match self {
+            Process::Plain(node) => node.into(),
+            Process::Sharded(groups, _) => groups.into(),
+        }
+    }
+
     pub(super) fn replicas(&self) -> BTreeMap<GroupId, Arc<dyn AnyNode>> {
         match self {
             Process::Plain(node) => [(GroupId(0), Arc::new(node.clone()) as _)].into(),
@@ -172,16 +179,8 @@ impl Machine {
         self.network
             .attach(NodeId(self.number), if self.reports_disk { inbox } else { Arc::new(Unreported(inbox)) });
         if self.self_repair && self.asks_to_join {
-            let (it, node) = (self.clone(), process.replicas()[&GroupId(0)].clone());
-            let task = async move {
-                ask_to_join(
-                    node,
-                    Config::default().election_timeout_max,
-                    || it.ask_members(),
-                    |time| sleep(&it.tasks, time),
-                )
-                .await
-            };
+            let (it, host) = (self.clone(), process.host());
+            let task = async move { host.join(|| it.ask_members()).await };
             self.tasks.spawn("join", Affinity::Any, Box::pin(task));
         }
         self.listeners.lock().unwrap().insert(self.number, (self.address.clone(), process));
@@ -191,7 +190,7 @@ impl Machine {
         let mut responses = Vec::new();
         for (member, address) in self.members.iter().filter(|it| *it.0 != self.id) {
             if let Some((_, process)) = self.find(*member, address) {
-                responses.push(admit(&*process.replicas()[&GroupId(0)], self.id, &self.address, false).await);
+                responses.push(process.host().admit(self.id, &self.address, false).await);
             }
         }
         responses

@@ -18,10 +18,12 @@ mod target;
 use std::sync::{Arc, Once};
 
 use actix_web::{Route, rt, web};
-use raft_actor::{groups::Groups, node::Node, state_machine::BatchStateMachine, status::Alarm};
+use raft_actor::{
+    groups::Groups, internal::host::Host, node::Node, state_machine::BatchStateMachine, status::Alarm,
+};
 use raft_actor_protocol::internal::tables::EXPORT_TYPE;
 use raft_net_http::{
-    Endpoint, Nodes, RequestGuard,
+    Endpoint, RequestGuard,
     internal::{get_or_head, head_of_stream},
 };
 use tokio::sync::Semaphore;
@@ -61,7 +63,7 @@ impl Admin {
     /// With TLS, the routes check the role in the certificate of each caller. Without TLS, most of them
     /// answer only requests from this machine. See [`Admin::with_guard`].
     pub fn new<S: BatchStateMachine>(node: &Node<S>, endpoint: &Endpoint) -> Admin {
-        Admin::for_nodes(Nodes::Single(node.into()), endpoint)
+        Admin::for_host(node.into(), endpoint)
     }
 
     /// Creates the routes of a process with several Raft groups, including groups that start later.
@@ -69,11 +71,13 @@ impl Admin {
     /// The health checks, the metrics and `/raft/v1/groups` cover all groups. Every other request must name
     /// its group in the header `raft-group`.
     pub fn for_groups(groups: &Groups, endpoint: &Endpoint) -> Admin {
-        Admin::for_nodes(Nodes::Groups(groups.clone()), endpoint)
+        Admin::for_host(groups.into(), endpoint)
     }
 
-    fn for_nodes(nodes: Nodes, endpoint: &Endpoint) -> Admin {
-        let process = Arc::new(Process::new(nodes, endpoint));
+    /// This is public only for `raft-service`.
+    #[doc(hidden)]
+    pub fn for_host(host: Host, endpoint: &Endpoint) -> Admin {
+        let process = Arc::new(Process::new(host, endpoint));
         endpoint.respond_with(responder(process.clone()));
         let shared = Shared {
             process,

@@ -24,7 +24,7 @@ use crate::{
     defaults::ChosenDefaults,
     kind::{Kind, Setup},
     offline,
-    parts::{OnInbox, Parts},
+    parts::Parts,
 };
 
 /// Replaces parts of a service, and starts it. Programs call it [`ServiceBuilder`](crate::ServiceBuilder) or
@@ -36,15 +36,14 @@ pub struct Builder<K: Kind> {
     settings: Option<Settings>,
     pub(crate) defaults: ChosenDefaults,
     pub(crate) parts: Parts,
-    pub(crate) on_inbox: Option<OnInbox>,
     /// Set from the moment that the builder reads the settings of the process.
-    early_exit: Option<EarlyExit>,
+    pub(crate) early_exit: Option<EarlyExit>,
 }
 
 impl<K: Kind> Builder<K> {
     pub(crate) fn of(setup: K::Setup) -> Builder<K> {
         let (defaults, parts) = (ChosenDefaults::default(), Parts::default());
-        Builder { setup, settings: None, defaults, parts, on_inbox: None, early_exit: None }
+        Builder { setup, settings: None, defaults, parts, early_exit: None }
     }
 
     /// Sets the settings. Default: [`Settings::of_this_process`], which exits if they are invalid.
@@ -94,7 +93,7 @@ impl<K: Kind> Builder<K> {
         self = self.run_subcommand();
         self.early_exit = Some(exit_on_early_signal());
         let definitions = self.defaults.with_own(own);
-        let check = |settings: &Settings| self.setup.check(settings);
+        let check = |settings: &Settings| self.setup.check(settings, self.parts.storage.has_log());
         let (settings, own) = Settings::of_this_process_with_own(&definitions, read, check);
         (self.settings(settings), own)
     }
@@ -137,8 +136,7 @@ impl<K: Kind> Builder<K> {
     /// Sets the transport for Raft messages. Receive them with [`on_inbox`](Builder::on_inbox). The
     /// admin routes still reach the other nodes over HTTP. Default: [`Settings::transport`].
     pub fn transport(mut self, transport: impl Transport) -> Builder<K> {
-        let own = self.parts.transport.insert(Arc::new(transport)).clone();
-        self.setup.note_transport(own, self.parts.http_addresses.clone());
+        self.parts.transport = Some(Arc::new(transport));
         self
     }
 
@@ -151,14 +149,14 @@ impl<K: Kind> Builder<K> {
         mut self,
         listen: impl FnOnce(&Settings, Arc<dyn Inbox>) -> io::Result<()> + Send + 'static,
     ) -> Builder<K> {
-        self.on_inbox = Some(Box::new(listen));
+        self.parts.on_inbox = Some(Box::new(listen));
         self
     }
 
     /// Sets the runtime of the actors. Default: an actix arbiter with its own thread. With shards, one
     /// arbiter per core, and at most eight.
     pub fn runtime(mut self, runtime: impl Runtime) -> Builder<K> {
-        self.setup.note_runtime(self.parts.runtime.insert(Arc::new(runtime)).clone());
+        self.parts.runtime = Some(Arc::new(runtime));
         self
     }
 }

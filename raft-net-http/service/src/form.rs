@@ -3,8 +3,9 @@
 //! Both have the same log, and a node can lose its database. So the file `HAS-STORE` records that the data
 //! directory is that of a store.
 
-use std::{error::Error, path::Path, sync::Arc};
+use std::{path::Path, sync::Arc};
 
+use raft_actor::internal::host::HostError;
 use raft_net_http::Settings;
 use raft_storage_file::{
     FileLog,
@@ -15,7 +16,7 @@ use raft_storage_file::{
 use crate::old_data::is_unmarked_store;
 
 /// Refuses the data directory of the other form. Changes nothing.
-pub(crate) fn check(settings: &Settings, has_store: bool) -> Result<(), Box<dyn Error>> {
+pub(crate) fn check(settings: &Settings, has_store: bool) -> Result<(), HostError> {
     const ADVICE: &str = "start the program that has written it, or use an empty data directory; to keep \
                           the data, convert a backup with a `Conversion`";
     let (data, path) = (&settings.data, settings.data.display());

@@ -6,12 +6,9 @@ use std::{fmt, sync::Arc};
 
 use raft_actor::status::Alarm;
 use raft_actor_admin::{Admin, prometheus_client::registry::Registry};
-use raft_net_http::{Settings, internal::CurrentRequest, run::Served};
+use raft_net_http::{Settings, internal::CurrentRequest};
 
-use crate::{
-    kind::Kind,
-    server_parts::{Nodes, ServerParts},
-};
+use crate::{kind::Kind, server_parts::ServerParts};
 
 /// A handle to a running node. Programs call it [`Service`](crate::Service) or
 /// [`ShardedService`](crate::ShardedService), and the page of each alias lists only its methods.
@@ -81,10 +78,7 @@ impl<K: Kind> Handle<K> {
 
 impl<K> fmt::Debug for Handle<K> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name: &str = match self.server.nodes {
-            Nodes::Single(_) => "Service",
-            Nodes::Sharded(_) => "ShardedService",
-        };
-        write!(f, "{name}({})", self.server.nodes.id())
+        let name: &str = if self.server.host.groups().is_some() { "ShardedService" } else { "Service" };
+        write!(f, "{name}({})", self.server.host.id())
     }
 }

@@ -1,4 +1,6 @@
-//! What the macros of this crate need. Any release can change it.
+//! What the macros of this crate and the example need. Any release can change it.
+
+pub use crate::{parts::HttpHost, witness::start_witness};
 
 /// What `apply` returns: the outputs `O` themselves, or a `Result` of them.
 pub trait Applied<O> {

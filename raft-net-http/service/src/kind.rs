@@ -1,16 +1,7 @@
 //! What the shared code of the handle and the builder needs from a kind of service.
 
-use std::sync::Arc;
-
-use raft_actor::{
-    BatchStateMachine, Queries, internal::KeyedRequest, runtime::SharedRuntime, transport::Transport,
-};
-use raft_net_http::{
-    Settings,
-    api::Failure,
-    internal::{HttpAddresses, Refusal},
-    settings::SettingsError,
-};
+use raft_actor::{BatchStateMachine, Queries, internal::KeyedRequest};
+use raft_net_http::{Settings, api::Failure, internal::Refusal, settings::SettingsError};
 
 use crate::{
     offline::program::Program,
@@ -64,13 +55,8 @@ pub(crate) trait Hooks<M: BatchStateMachine> {
 /// The part of a builder that belongs to its kind.
 pub(crate) trait Setup {
     /// Runs the checks of `--check-config`.
-    fn check(&self, settings: &Settings) -> Result<(), SettingsError>;
+    fn check(&self, settings: &Settings, has_own_log: bool) -> Result<(), SettingsError>;
 
     /// Describes the application for the subcommands.
     fn into_program(self) -> Program;
-
-    /// With `configure`, a program has two ways to set a part, and the later call wins.
-    fn note_transport(&mut self, _: Arc<dyn Transport>, _: HttpAddresses) {}
-
-    fn note_runtime(&mut self, _: SharedRuntime) {}
 }

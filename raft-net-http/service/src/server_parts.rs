@@ -17,9 +17,7 @@ use std::{
 use actix_web::{HttpResponse, web};
 use parking_lot::Mutex;
 use raft_actor::{
-    Groups, NodeId,
-    internal::{FeedHistory, ProblemKind},
-    node::{AnyNode, ShutdownOutcome},
+    internal::{FeedHistory, ProblemKind, host::Host},
     runtime::BoxFuture,
 };
 use raft_actor_admin::Admin;
@@ -34,10 +32,10 @@ use raft_net_http::{
     cannot_start,
     internal::{CommandCheck, Embedded, FindPattern, OtherServer, PublicPaths, Uploads, mount_apart},
     run,
-    run::{Listen, Served},
+    run::Listen,
 };
 
-use crate::{callers::Callers, login::Login};
+use crate::{callers::Callers, login::Login, parts::HttpHost};
 
 pub(crate) type Routes = Arc<dyn Fn(&mut web::ServiceConfig) + Send + Sync>;
 
@@ -53,58 +51,15 @@ type Mount = dyn Fn(&ServerParts, &mut web::ServiceConfig) + Send + Sync;
 
 /// What serves the routes of the application.
 #[derive(Clone, Copy)]
-enum Host {
+enum Framework {
     Actix,
     Axum,
     Mounted,
 }
 
 #[derive(Clone)]
-pub(crate) enum Nodes {
-    Single(Arc<dyn AnyNode>),
-    Sharded(Groups),
-}
-
-impl Served for Nodes {
-    fn id(&self) -> NodeId {
-        match self {
-            Nodes::Single(node) => node.id(),
-            Nodes::Sharded(groups) => groups.id(),
-        }
-    }
-
-    fn accepts_peer(&self, peer: NodeId) -> bool {
-        match self {
-            Nodes::Single(node) => node.accepts_peer(peer),
-            Nodes::Sharded(groups) => groups.accepts_peer(peer),
-        }
-    }
-
-    async fn stopped(&self) -> Option<String> {
-        match self {
-            Nodes::Single(node) => node.stopped().await,
-            Nodes::Sharded(groups) => groups.stopped().await,
-        }
-    }
-
-    async fn shutdown(&self) -> ShutdownOutcome {
-        match self {
-            Nodes::Single(node) => node.shutdown().await,
-            Nodes::Sharded(groups) => groups.shutdown().await,
-        }
-    }
-
-    fn served_nodes(&self) -> Option<raft_net_http::Nodes> {
-        match self {
-            Nodes::Single(node) => Some(raft_net_http::Nodes::Single(node.clone())),
-            Nodes::Sharded(groups) => groups.served_nodes(),
-        }
-    }
-}
-
-#[derive(Clone)]
 pub(crate) struct ServerParts {
-    pub(crate) nodes: Nodes,
+    pub(crate) host: Host,
     pub(crate) settings: Settings,
     pub(crate) endpoint: Endpoint,
     /// The routes of the client API.
@@ -129,14 +84,8 @@ pub(crate) struct ServerParts {
 }
 
 impl ServerParts {
-    pub(crate) fn new(
-        nodes: Nodes,
-        settings: Settings,
-        endpoint: Endpoint,
-        api: Routes,
-        admin: Admin,
-        history: FeedHistory,
-    ) -> ServerParts {
+    pub(crate) fn new(host: HttpHost, api: Routes, history: FeedHistory) -> ServerParts {
+        let HttpHost { host, settings, endpoint, admin } = host;
         let (public, embedded) = (PublicPaths::default(), Embedded::new((&settings).into()));
         let command_check = CommandCheck::default();
         let (own_api, description) = (None, None);
@@ -144,7 +93,7 @@ impl ServerParts {
             closed: &[WRITE_PATH, SESSION_PATH, QUERY_PATH],
             uploads: Uploads::new(settings.raft.upload_bytes_max),
             history,
-            nodes,
+            host,
             settings,
             endpoint,
             api,
@@ -195,13 +144,13 @@ impl ServerParts {
         routes: Routes,
         patterns: Option<FindPattern>,
     ) -> BoxFuture<'static, ExitCode> {
-        let host: Host = if patterns.is_some() { Host::Axum } else { Host::Actix };
+        let framework: Framework = if patterns.is_some() { Framework::Axum } else { Framework::Actix };
         let all_routes = self.clone().with_framework(routes, patterns);
         let listen = Listen::from(&self.settings);
         Box::pin(async move {
-            match self.conflict(host) {
+            match self.conflict(framework) {
                 Some(conflict) => self.refuse(conflict).await,
-                None => run(&self.nodes, &self.endpoint, listen, move |app| all_routes(app)).await,
+                None => run(&self.host, &self.endpoint, listen, move |app| all_routes(app)).await,
             }
         })
     }
@@ -221,21 +170,21 @@ impl ServerParts {
         other: OtherServer,
     ) -> BoxFuture<'static, ExitCode> {
         Box::pin(async move {
-            match self.conflict(if routes.is_some() { Host::Actix } else { Host::Mounted }) {
+            match self.conflict(if routes.is_some() { Framework::Actix } else { Framework::Mounted }) {
                 Some(conflict) => self.refuse(conflict).await,
-                None => self.embedded.clone().run(&self.nodes, &self.endpoint, routes, other).await,
+                None => self.embedded.clone().run(&self.host, &self.endpoint, routes, other).await,
             }
         })
     }
 
     /// Returns why the program must not serve. With a login, no route for clients may escape it.
-    fn conflict(&self, host: Host) -> Option<String> {
+    fn conflict(&self, framework: Framework) -> Option<String> {
         let anonymous: Option<&str> = self.callers.login.as_ref().and_then(Login::own_pattern);
-        match (host, &self.open, anonymous) {
-            (Host::Actix, None, Some(pattern)) => {
+        match (framework, &self.open, anonymous) {
+            (Framework::Actix, None, Some(pattern)) => {
                 return Some(format!("the login opens {pattern}; add that route in `with_open_routes`"));
             }
-            (Host::Axum | Host::Mounted, Some(_), _) => {
+            (Framework::Axum | Framework::Mounted, Some(_), _) => {
                 return Some("`with_open_routes` needs `serve` or `serve_beside`".to_owned());
             }
             _ => {}
@@ -246,7 +195,7 @@ impl ServerParts {
                 "`with_public_routes`; list each open route with `Login::with_anonymous`",
             ),
             (self.own_api.is_some(), "`with_client_api`; pass those routes to `serve`"),
-            (matches!(host, Host::Mounted), "`serve_mounted`; pass your routes to `serve`"),
+            (matches!(framework, Framework::Mounted), "`serve_mounted`; pass your routes to `serve`"),
         ];
         match escapes.into_iter().find(|(is_used, _)| *is_used && self.callers.login.is_some()) {
             Some((_, call)) => Some(format!("a login can't guard the routes of {call}")),
@@ -255,14 +204,14 @@ impl ServerParts {
     }
 
     async fn refuse(&self, conflict: String) -> ExitCode {
-        self.nodes.shutdown().await;
+        self.host.shutdown().await;
         cannot_start(conflict)
     }
 
     /// Adds the routes of the framework to a server of the application.
     pub(crate) fn embed(&self, app: &mut web::ServiceConfig) {
         self.add_data(app);
-        self.embedded.mount(app, &self.nodes, &self.endpoint, |scope| {
+        self.embedded.mount(app, &self.host, &self.endpoint, |scope| {
             self.mount_framework(scope);
             self.mount_own_api(scope);
         });

@@ -10,11 +10,10 @@ use raft_actor::{
     internal::KeyedRequest,
     shards::{shard_of, shard_of_query},
 };
-use raft_actor_admin::Admin;
 use raft_net_http::{
-    Endpoint, Settings, ShardApi,
+    ShardApi,
     api::{Failure, submit_sharded},
-    internal::{HttpAddresses, Refusal, submit_keyed_to_shard},
+    internal::{Refusal, submit_keyed_to_shard},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -24,7 +23,8 @@ use crate::{
     event_stream::number_of,
     handle::Handle,
     kind::{Hooks, Kind},
-    server_parts::{Nodes, Routes, ServerParts},
+    parts::HttpHost,
+    server_parts::{Routes, ServerParts},
     session::Session,
 };
 
@@ -96,20 +96,10 @@ impl<S, M: Sharded> Hooks<M> for Shards<S, M> {
 }
 
 impl<S: 'static, M: Sharded> ShardedService<S, M> {
-    fn new(
-        node: ShardedNode<M>,
-        groups: Groups,
-        settings: Settings,
-        found: HttpAddresses,
-    ) -> ShardedService<S, M> {
-        let endpoint: Endpoint = Endpoint::new(settings.cluster_id, settings.node_id, groups.inbox())
-            .with_sharding(true)
-            .with_http_addresses(found);
-        let api: ShardApi<M> = ShardApi::new(&node, &endpoint).with_guard(settings.admin_guard());
-        let admin: Admin = Admin::for_groups(&groups, &endpoint).with_guard(settings.admin_guard());
+    fn new(node: ShardedNode<M>, groups: Groups, host: HttpHost) -> ShardedService<S, M> {
+        let api: ShardApi<M> = ShardApi::new(&node, &host.endpoint).with_guard(host.settings.admin_guard());
         let api: Routes = Arc::new(move |app| api.routes()(app));
-        let nodes = Nodes::Sharded(groups.clone());
-        let server = ServerParts::new(nodes, settings, endpoint, api, admin, node.feed_history());
+        let server = ServerParts::new(host, api, node.feed_history());
         Handle::of(Shards { node, groups, state: PhantomData }, server)
     }
 

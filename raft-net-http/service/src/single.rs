@@ -13,11 +13,10 @@ use raft_actor::{
     internal::{FeedHistory, KeyedRequest},
     sessions::SessionCommand,
 };
-use raft_actor_admin::Admin;
 use raft_net_http::{
-    Api, Endpoint, Settings,
+    Api, Settings,
     api::{Failure, submit_in},
-    internal::{HttpAddresses, Refusal, submit_keyed},
+    internal::{Refusal, submit_keyed},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -28,7 +27,8 @@ use crate::{
     handle::Handle,
     kind::{Hooks, Kind},
     leading::{Leading, state_in},
-    server_parts::{Nodes, Routes, ServerParts},
+    parts::HttpHost,
+    server_parts::{Routes, ServerParts},
     session::Session,
 };
 
@@ -98,19 +98,9 @@ impl<S, M: BatchStateMachine> Hooks<M> for Single<S, M> {
 }
 
 impl<S: 'static, M: BatchStateMachine> Service<S, M> {
-    fn new(
-        node: Node<Sessions<M>>,
-        state: fn(&M) -> &S,
-        settings: Settings,
-        found: HttpAddresses,
-    ) -> Service<S, M> {
-        let endpoint = Endpoint::new(settings.cluster_id, settings.node_id, node.inbox())
-            .with_sharding(false)
-            .with_http_addresses(found);
-        let api = routes_of(Api::without_queries(&node, &endpoint), &settings);
-        let admin: Admin = Admin::new(&node, &endpoint).with_guard(settings.admin_guard());
-        let nodes = Nodes::Single((&node).into());
-        let server = ServerParts::new(nodes, settings, endpoint, api, admin, FeedHistory::of(&node));
+    fn new(node: Node<Sessions<M>>, state: fn(&M) -> &S, host: HttpHost) -> Service<S, M> {
+        let api = routes_of(Api::without_queries(&node, &host.endpoint), &host.settings);
+        let server = ServerParts::new(host, api, FeedHistory::of(&node));
         Handle::of(Single { node, state }, server)
     }
 

@@ -1,25 +1,24 @@
-//! The layout of the data directory.
+//! The data directory: its layout, and how a start checks, repairs and opens it.
 
 use std::{
-    error::Error,
     fs,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
+use async_trait::async_trait;
 use raft_actor::{
-    GroupId, StateMachineError,
+    GroupId,
+    internal::host::{DataDirectory, HostError, NeedsLeader, RequiredFiles},
     node::Survey,
-    runtime::BoxFuture,
-    storage::{GroupStorage, StorageError},
+    storage::{GroupStorage, LogStorage, SnapshotStorage, StorageError, Storages},
 };
 use raft_net_http::{Settings, settings::SettingsError};
 use raft_storage_file::{
-    FileLog, FileSnapshots, Identity, SharedGroupStorage,
-    internal::{NeedsLeader, is_foreign},
-    repair::SelfRepair,
+    FileLog, FileSnapshots, Identity, Options, SharedGroupStorage, internal::is_foreign, repair::SelfRepair,
 };
 
-use crate::parts::Parts;
+use crate::form;
 
 /// The log of the shard map, which every sharded node has.
 const MAP_LOG: &str = "group0/raft";
@@ -31,11 +30,11 @@ pub(crate) fn check(settings: &Settings) -> Result<(), SettingsError> {
 }
 
 /// Refuses the data directory of another node, or of another kind of program.
-pub(crate) fn check_log(settings: &Settings) -> Result<(), Box<dyn Error>> {
+pub(crate) fn check_log(settings: &Settings) -> Result<(), HostError> {
     Ok(identity(settings).check_folder(log_directory(settings)?)?)
 }
 
-/// Does the same as [`check`] for a sharded node. Without `uses_files`, it leaves out [`group_storage`].
+/// Does the same as [`check`] for a sharded node. Without `uses_files`, it leaves out [`check_map`].
 pub(crate) fn check_sharded(settings: &Settings, uses_files: bool) -> Result<(), SettingsError> {
     let is_new: bool = FileLog::is_new(settings.data.join(MAP_LOG));
     // Only an open log knows its groups, and this check changes nothing.
@@ -46,80 +45,109 @@ pub(crate) fn check_sharded(settings: &Settings, uses_files: bool) -> Result<(),
 
 fn all_problems(
     settings: Result<(), SettingsError>,
-    data: Result<(), Box<dyn Error>>,
+    data: Result<(), HostError>,
 ) -> Result<(), SettingsError> {
     let mut problems: Vec<String> = settings.err().map(|error| error.problems).unwrap_or_default();
     problems.extend(data.err().map(|error| format!("data: {error}")));
     if problems.is_empty() { Ok(()) } else { Err(SettingsError { problems }) }
 }
 
-/// The files that have their default storage, and that the node can't start without.
-#[derive(Clone, Copy)]
-pub(crate) enum Files {
-    /// A database may start without its snapshot, and a program may keep its snapshots elsewhere.
-    Log,
-    /// The store needs only the header of its snapshot.
+/// What a data directory holds beside the log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Contents {
+    /// The snapshots of a state that is not a store.
+    Snapshots,
     Store,
-    LogAndSnapshots,
     Shards,
+    /// The snapshots of a witness, which are the same in a cluster of any form.
+    Witness,
 }
 
-/// Repairs the files if `self_repair` is on. Without the box, every application would compile the future
-/// again.
-pub(crate) fn repair<'a>(
-    settings: &'a Settings,
-    parts: &'a Parts,
-    files: Files,
-) -> BoxFuture<'a, Result<Option<String>, StorageError>> {
-    Box::pin(async move {
-        if !settings.raft.self_repair {
-            return Ok(None);
-        }
-        self_repair(settings, files).run(&survey(settings, parts)?).await
-    })
+/// The storages that replace the default files.
+#[derive(Default)]
+pub(crate) struct OwnStorage {
+    pub(crate) log: Option<Box<dyn LogStorage>>,
+    pub(crate) snapshots: Option<Box<dyn SnapshotStorage>>,
+    pub(crate) groups: Option<Arc<dyn GroupStorage>>,
 }
 
-fn self_repair(settings: &Settings, files: Files) -> SelfRepair {
-    match files {
-        Files::Log => SelfRepair::new(settings.data.join("raft"), identity(settings)),
-        Files::Store => self_repair(settings, Files::Log).with_database(),
-        Files::LogAndSnapshots => SelfRepair::new(&settings.data, identity(settings)),
-        Files::Shards => SelfRepair::new(&settings.data, identity(settings)).with_shards(),
+impl OwnStorage {
+    pub(crate) fn has_log(&self) -> bool {
+        self.log.is_some() || self.groups.is_some()
     }
 }
 
-fn survey(settings: &Settings, parts: &Parts) -> Result<Survey, StorageError> {
-    let path = settings.data.clone();
-    parts.survey(settings).map_err(|source| StorageError::Io {
-        operation: "start a thread for",
-        path,
-        source,
-    })
+/// The data directory of a service or a witness.
+pub(crate) struct Directory {
+    pub(crate) settings: Settings,
+    pub(crate) contents: Contents,
+    pub(crate) files: RequiredFiles,
+    pub(crate) log_options: Options,
+    pub(crate) own: OwnStorage,
 }
 
-/// Waits for a leader if `error` is a [`NeedsLeader`], and returns any other error.
-pub(crate) fn await_leader<'a>(
-    settings: &'a Settings,
-    parts: &'a Parts,
-    error: StateMachineError,
-) -> BoxFuture<'a, Result<(), StateMachineError>> {
-    Box::pin(async move {
-        let NeedsLeader { problem, contents } = *error.downcast()?;
-        Ok(self_repair(settings, Files::Log)
-            .await_leader(&survey(settings, parts)?, contents, &problem)
-            .await?)
-    })
+#[async_trait]
+impl DataDirectory for Directory {
+    fn check(&self) -> Result<(), HostError> {
+        let (settings, has_store) = (&self.settings, self.contents == Contents::Store);
+        match self.contents {
+            Contents::Snapshots if self.own.has_log() => Ok(()),
+            Contents::Snapshots | Contents::Store => {
+                check_log(settings).and_then(|()| form::check(settings, has_store))
+            }
+            Contents::Witness => check_log(settings),
+            // The check of the shard map reads the shared log, so it follows the repair.
+            Contents::Shards => Ok(()),
+        }
+    }
+
+    async fn repair(&mut self, survey: &Survey) -> Result<Option<String>, StorageError> {
+        if self.own.has_log() {
+            return Ok(None);
+        }
+        SelfRepair::of(self.files, &self.settings.data, identity(&self.settings)).run(survey).await
+    }
+
+    async fn await_leader(&mut self, survey: &Survey, state: NeedsLeader) -> Result<(), StorageError> {
+        let repair = SelfRepair::of(RequiredFiles::Log, &self.settings.data, identity(&self.settings));
+        repair.await_leader(survey, state).await
+    }
+
+    fn open(&mut self) -> Result<Storages, HostError> {
+        let settings = &self.settings;
+        let log = match self.own.log.take() {
+            Some(own) => own,
+            None => Box::new(open_log(settings, self.log_options.clone())?),
+        };
+        let snapshots = match self.own.snapshots.take() {
+            Some(own) => own,
+            None => Box::new(FileSnapshots::open(settings.data.join("snapshots"), identity(settings))?),
+        };
+        Ok(Storages { log, snapshots })
+    }
+
+    fn open_groups(&mut self) -> Result<Arc<dyn GroupStorage>, HostError> {
+        if let Some(own) = self.own.groups.take() {
+            return Ok(own);
+        }
+        let storage = SharedGroupStorage::new(&self.settings.data, identity(&self.settings))
+            .with_options(self.log_options.clone());
+        check_map(&self.settings, || {
+            storage.protect_replicas(&[]).is_ok() && matches!(storage.damage(GroupId(0)), Ok(Some(_)))
+        })?;
+        Ok(Arc::new(storage))
+    }
 }
 
-pub(crate) fn open_log(settings: &Settings, parts: &Parts) -> Result<FileLog, Box<dyn Error>> {
-    Ok(FileLog::open_with(log_directory(settings)?, identity(settings), parts.log_options.clone())?)
+pub(crate) fn open_log(settings: &Settings, options: Options) -> Result<FileLog, HostError> {
+    Ok(FileLog::open_with(log_directory(settings)?, identity(settings), options)?)
 }
 
 /// Returns the directory `raft`.
 ///
 /// Refuses a new one if the data directory has a log of this node in another place. The node would otherwise
 /// start empty, and could form a second cluster.
-fn log_directory(settings: &Settings) -> Result<PathBuf, Box<dyn Error>> {
+fn log_directory(settings: &Settings) -> Result<PathBuf, HostError> {
     let directory: PathBuf = settings.data.join("raft");
     if let Some(other) = logs_next_to(&directory, settings).first() {
         // This error has better advice if the other log is that of a sharded node.
@@ -135,22 +163,9 @@ fn log_directory(settings: &Settings) -> Result<PathBuf, Box<dyn Error>> {
     Ok(directory)
 }
 
-/// Returns the storage of a sharded node.
-pub(crate) fn group_storage(
-    settings: &Settings,
-    parts: &Parts,
-) -> Result<SharedGroupStorage, Box<dyn Error>> {
-    let storage =
-        SharedGroupStorage::new(&settings.data, identity(settings)).with_options(parts.log_options.clone());
-    check_map(settings, || {
-        storage.protect_replicas(&[]).is_ok() && matches!(storage.damage(GroupId(0)), Ok(Some(_)))
-    })?;
-    Ok(storage)
-}
-
 /// Like [`log_directory`], refuses to create a shard map next to another log. If the shared log `has_records`
 /// of an earlier map, `self_repair` asks a leader first.
-fn check_map(settings: &Settings, has_records: impl Fn() -> bool) -> Result<(), Box<dyn Error>> {
+fn check_map(settings: &Settings, has_records: impl Fn() -> bool) -> Result<(), HostError> {
     let directory: PathBuf = settings.data.join(MAP_LOG);
     identity(settings).check_folder(&directory)?;
     let is_of_group = |log: &Path| {
@@ -189,10 +204,6 @@ fn logs_next_to(directory: &Path, settings: &Settings) -> Vec<PathBuf> {
 /// Returns nothing if the directory is missing.
 fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
-}
-
-pub(crate) fn open_snapshots(settings: &Settings) -> Result<FileSnapshots, Box<dyn Error>> {
-    Ok(FileSnapshots::open(settings.data.join("snapshots"), identity(settings))?)
 }
 
 fn identity(settings: &Settings) -> Identity {

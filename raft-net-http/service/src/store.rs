@@ -26,7 +26,7 @@ use raft_storage_file::{
 };
 
 use crate::{
-    Done, Error, ErrorKind, Service, ServiceBuilder, Settings, initial_state::InitialState, into_send_sync,
+    Done, Error, ErrorKind, Service, ServiceBuilder, Settings, initial_state::InitialState,
     offline::program::Program, operator_tables, single::start::Machine, storage,
 };
 
@@ -65,11 +65,11 @@ pub fn builder<S: Store>() -> ServiceBuilder<View<'static>, StoreMachine<S>> {
 
 /// Fails if the data directory belongs to another node or to a running process.
 fn place(settings: &Settings) -> Result<Place, StateMachineError> {
-    storage::check_log(settings).map_err(into_send_sync)?;
+    storage::check_log(settings)?;
     // The node locks its log only later, and release 0.1.3 does not lock the directory of its store.
     let lock = RealDisk.lock_read_only(&Layout::of(&settings.data.join("raft")).lock());
     if matches!(lock, Ok(Lock::InUse { by }) if by != process::id().to_string()) {
-        storage::open_log(settings, &Default::default()).map_err(into_send_sync)?;
+        storage::open_log(settings, Default::default())?;
     }
     Ok(Place::on_real_disk(&settings.data, settings.node_id, settings.raft.self_repair))
 }

@@ -3,20 +3,25 @@
 use std::{error::Error, process::ExitCode};
 
 use actix_web::{HttpResponse, web};
-use raft_actor::{Node, runtime::BoxFuture, state_machine::Witness};
-use raft_actor_admin::Admin;
+use raft_actor::{
+    Node,
+    internal::host::{HostError, RequiredFiles, Started},
+    runtime::BoxFuture,
+    state_machine::Witness,
+};
 use raft_actor_client::{
     ApiError,
     error::ErrorKind,
     internal::{QUERY_PATH, SESSION_PATH, WRITE_PATH},
 };
-use raft_net_http::{Endpoint, Settings, api::Failure, cannot_start, run};
+use raft_net_http::{Settings, api::Failure, cannot_start, run};
+use raft_storage_file::Options;
 
 use crate::{
     defaults::for_service,
-    logging,
-    parts::{self, OnInbox, Parts},
-    storage,
+    into_send_sync,
+    parts::{HttpHost, Parts},
+    storage::{Contents, OwnStorage},
 };
 
 /// Runs a witness with the admin routes until it stops, and returns the exit code for the process.
@@ -24,41 +29,20 @@ use crate::{
 /// [`Service::start`](crate::Service::start) and `start_or_exit` call this if the setting `witness` is on. A
 /// program that uses [`ServiceBuilder::start`](crate::ServiceBuilder::start) calls it itself.
 pub async fn serve_witness(settings: &Settings) -> ExitCode {
-    serve_boxed(settings, Parts::default(), None).await
+    serve_boxed(settings, Parts::default()).await
 }
 
 /// Without the box, every application would compile the future again.
-pub(crate) fn serve_boxed(
-    settings: &Settings,
-    parts: Parts,
-    on_inbox: Option<OnInbox>,
-) -> BoxFuture<'_, ExitCode> {
-    Box::pin(serve(settings, parts, on_inbox))
+pub(crate) fn serve_boxed(settings: &Settings, parts: Parts) -> BoxFuture<'_, ExitCode> {
+    Box::pin(serve(settings, parts))
 }
 
-async fn serve(settings: &Settings, parts: Parts, on_inbox: Option<OnInbox>) -> ExitCode {
-    logging::start();
-    if let Err(error) = settings.check_peers().await {
-        return cannot_start(error);
-    }
-    let repair = match storage::repair(settings, &parts, storage::Files::LogAndSnapshots).await {
-        Ok(repair) => repair,
-        Err(error) => return cannot_start(error),
+async fn serve(settings: &Settings, parts: Parts) -> ExitCode {
+    let HttpHost { host, settings, endpoint, admin } = match start(settings, parts).await {
+        Ok((_, started)) => started,
+        Err(error) => return cannot_start(error as Box<dyn Error>),
     };
-    let node: Node<Witness> = match start(settings, &parts).await {
-        Ok(node) => node,
-        Err(error) => return cannot_start(error),
-    };
-    if let Err(error) = parts::listen(on_inbox, settings, node.inbox()) {
-        node.shutdown().await;
-        return cannot_start(error);
-    }
-    let endpoint = Endpoint::new(settings.cluster_id, settings.node_id, node.inbox())
-        .with_sharding(false)
-        .with_http_addresses(parts.http_addresses);
-    let admin: Admin = Admin::new(&node, &endpoint).with_guard(settings.admin_guard());
-    admin.report_startup_repairs(repair);
-    run(&node, &endpoint, settings, move |app| {
+    run(&host, &endpoint, &settings, move |app| {
         app.configure(admin.routes()).route(WRITE_PATH, web::to(refuse));
         app.route(QUERY_PATH, web::to(refuse)).route(SESSION_PATH, web::to(refuse));
     })
@@ -71,17 +55,21 @@ async fn refuse() -> Result<HttpResponse, Failure> {
     Err(Failure(ApiError::new(ErrorKind::Unavailable, message)))
 }
 
-async fn start(settings: &Settings, parts: &Parts) -> Result<Node<Witness>, Box<dyn Error>> {
-    let mut builder = for_service(settings.clone())
-        .configure(Node::witness(settings.node_id))?
-        .transport(settings.transport().with_sharding(false))
-        .storage(storage::open_log(settings, parts)?)
-        .snapshots(storage::open_snapshots(settings)?);
-    if let Some(own) = parts.own_transport(settings) {
-        builder = builder.transport(own);
-    }
-    if let Some(runtime) = parts.runtime.clone() {
-        builder = builder.runtime(runtime);
-    }
-    Ok(builder.start().await?)
+/// Starts a witness for a program that serves routes of its own.
+pub async fn start_witness(
+    settings: &Settings,
+    log_options: Options,
+) -> Result<(Node<Witness>, HttpHost), HostError> {
+    start(settings, Parts { log_options, ..Parts::default() }).await
+}
+
+async fn start(settings: &Settings, parts: Parts) -> Result<(Node<Witness>, HttpHost), HostError> {
+    let settings = for_service(settings.clone());
+    let found = parts.http_addresses.clone();
+    // A witness always keeps its log in the default files.
+    let parts = Parts { storage: OwnStorage::default(), ..parts };
+    let builder = parts.into_host(&settings, Contents::Witness, RequiredFiles::LogAndSnapshots).await?;
+    let Started { host, node, repairs } =
+        builder.start_witness(|builder| settings.configure_in_host(builder).map_err(into_send_sync)).await?;
+    Ok((node, HttpHost::new(host, repairs, settings, found)))
 }

@@ -19,7 +19,10 @@ use futures_util::{
 use parking_lot::Mutex;
 use raft_actor::{
     entry::SnapshotView,
-    internal::backups::{ARCHIVE, Backups, Content, Destination, Reading, Schedule, Source},
+    internal::{
+        backups::{ARCHIVE, Backups, Content, Destination, Reading, Schedule},
+        host::Host,
+    },
     transport::Transport,
     types::ClusterId,
 };
@@ -31,7 +34,6 @@ use super::{
     folder::{Folder, runtime},
     location::Location,
 };
-use crate::nodes::Nodes;
 
 /// The maximum number of pieces or pages that wait in a queue. A piece has up to 256 KiB.
 const QUEUED_MAX: usize = 2;
@@ -106,20 +108,16 @@ impl Place {
 /// Starts the scheduled backups of a server. `peers` reaches the admin routes of the other members.
 pub(crate) fn start_backups(
     (schedule, backup_to): &(Schedule, String),
-    nodes: Option<Nodes>,
+    host: Option<Host>,
     cluster: ClusterId,
     data: Option<PathBuf>,
     peers: Option<Arc<dyn Transport>>,
 ) -> Result<Backups, String> {
     let start = || {
-        let nodes: Nodes = nodes.ok_or(NO_NODE)?;
-        let source: Source = match nodes.groups() {
-            Some(groups) => Source::Groups(groups.clone()),
-            None => Source::Node(nodes.main_group().and_then(|node| node.for_backups()).ok_or(NO_NODE)?),
-        };
-        let writer: String = format!("cluster{}-node{}", cluster.0, nodes.id().0);
+        let host: Host = host.ok_or(NO_NODE)?;
+        let writer: String = format!("cluster{}-node{}", cluster.0, host.id().0);
         let place: Place = Place::new(Location::parse(backup_to)?).written_by(writer, data);
-        Ok(Backups::start(*schedule, source, cluster, Arc::new(place), peers))
+        Ok(Backups::start(*schedule, host, cluster, Arc::new(place), peers))
     };
     start().map_err(|error: &str| {
         tracing::error!(error, "this node saves no scheduled backups");

@@ -29,7 +29,7 @@ use futures_util::{
 use parking_lot::Mutex;
 use raft_actor::{
     FRAMEWORK_VERSION,
-    internal::Problems,
+    internal::{Problems, host::Host},
     message::Envelope,
     transport::Inbox,
     types::{ClusterId, NodeId},
@@ -44,7 +44,6 @@ use self::{
 use crate::{
     auth::{caller::Caller, tls::Tls},
     common::close_after::close_after,
-    nodes::Nodes,
     peer::{
         discovery::Discovery,
         handshake::{
@@ -123,7 +122,7 @@ pub struct Endpoint {
     peer_filter: Option<PeerFilter>,
     pub(super) is_sharded: Option<bool>,
     /// Set if strangers may [ask to join](super::join) these nodes.
-    pub(crate) joinable: Option<Arc<Nodes>>,
+    pub(crate) joinable: Option<Arc<Host>>,
     links: Arc<Mutex<Links>>,
     pub(crate) discovery: Arc<Discovery>,
     pub(super) http_addresses: HttpAddresses,

@@ -7,11 +7,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use raft_actor::{
-    internal::joining::{Admission, ask_to_join},
-    node::AnyNode,
+    internal::host::{Admission, Host},
     types::NodeId,
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::{
     endpoint::Endpoint,
@@ -27,12 +26,11 @@ pub(crate) struct Join {
     pub(crate) address: Option<String>,
     pub(crate) members: BTreeMap<NodeId, String>,
     pub(crate) is_witness: bool,
-    pub(crate) election_timeout_max: Duration,
 }
 
 impl Join {
-    pub(crate) async fn ask(self, endpoint: Endpoint, node: Arc<dyn AnyNode>) {
-        ask_to_join(node, self.election_timeout_max, || self.ask_members(&endpoint), sleep).await;
+    pub(crate) async fn ask(self, endpoint: Endpoint, host: Arc<Host>) {
+        host.join(|| self.ask_members(&endpoint)).await;
     }
 
     /// Asks all at once, so that a dead member causes no delay for the others.

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use raft_actor::{
     config::Config,
     internal::backups::{Backups, Schedule},
-    internal::{Problem, ProblemKind},
+    internal::{Problem, ProblemKind, host::Host},
     runtime::{BoxFuture, use_batch_scheduling},
     transport::Transport,
     types::NodeId,
@@ -43,7 +43,7 @@ use crate::{
     Endpoint, FrameLimits, RequestGuard, Tls,
     backups::{init::InitSettings, place::start_backups},
     common::{file_budget::FileBudget, next_start::NextStart},
-    nodes::{Nodes, Served},
+    nodes::Served,
     peer::{http_addresses::HttpSettings, join::Join},
 };
 
@@ -186,11 +186,11 @@ impl Listen {
         // Once the node knows the members, only they can connect.
         let member = node.clone();
         let endpoint = endpoint.clone().with_peer_filter(move |peer| member.accepts_peer(peer));
-        self.configure(endpoint, node.served_nodes())
+        self.configure(endpoint, node.host())
     }
 
-    fn configure(&self, mut endpoint: Endpoint, nodes: Option<Nodes>) -> Endpoint {
-        endpoint.joinable = nodes.filter(|_| self.self_repair).map(Arc::new);
+    fn configure(&self, mut endpoint: Endpoint, host: Option<Host>) -> Endpoint {
+        endpoint.joinable = host.filter(|_| self.self_repair).map(Arc::new);
         endpoint.limits.frame_bytes_max = endpoint.limits.frame_bytes_max.max(self.frame_bytes_min);
         if let Some(tls) = &self.tls {
             endpoint.use_tls(tls.clone());
@@ -273,16 +273,14 @@ pub(super) fn start_servers(
         let (data, transport) = (endpoint.data.get().cloned(), endpoint.transport_for_requests());
         // Only the admin routes respond to requests for the settings.
         let peers = endpoint.responder.get().map(|_| Arc::new(transport) as Arc<dyn Transport>);
-        endpoint
-            .backups
-            .get_or_init(|| start_backups(backups, node.served_nodes(), endpoint.cluster, data, peers));
+        endpoint.backups.get_or_init(|| start_backups(backups, node.host(), endpoint.cluster, data, peers));
     }
     let routes = Mutex::new(routes);
     let routes = move |config: &mut web::ServiceConfig| {
         let own = routes.lock().clone();
         own(config);
     };
-    start_boxed((node.id(), node.served_nodes()), endpoint, listen, Arc::new(routes))
+    start_boxed((node.id(), node.host()), endpoint, listen, Arc::new(routes))
 }
 
 pub(super) type Routes = Arc<dyn Fn(&mut web::ServiceConfig) + Send + Sync>;
@@ -298,32 +296,25 @@ pub(super) struct Servers {
     pub(super) notifies_systemd: bool,
 }
 
-fn start_boxed(
-    node: (NodeId, Option<Nodes>),
-    endpoint: Endpoint,
-    listen: Listen,
-    routes: Routes,
-) -> Starting {
+fn start_boxed(node: (NodeId, Option<Host>), endpoint: Endpoint, listen: Listen, routes: Routes) -> Starting {
     Box::pin(bind_and_start(node, endpoint, listen, routes))
 }
 
 /// Starts the tasks that send requests to the peers.
-fn contact_peers(nodes: Option<Nodes>, endpoint: &Endpoint, listen: &Listen) {
+fn contact_peers(host: Option<Host>, endpoint: &Endpoint, listen: &Listen) {
     if let Some((settings, node)) =
-        listen.http.clone().zip(nodes.and_then(|it| it.all().into_values().next()))
+        listen.http.clone().zip(host.and_then(|it| it.nodes().into_values().next()))
     {
         let (http, links) = (endpoint.transport_for_requests(), endpoint.clone());
         tokio::spawn(endpoint.discovery.clone().run(settings, http, node, move || links.has_had_link()));
     }
-    if let Some((join, node)) =
-        listen.join.clone().zip(endpoint.joinable.as_ref().and_then(|it| it.main_group()))
-    {
-        tokio::spawn(join.ask(endpoint.clone(), node));
+    if let Some((join, host)) = listen.join.clone().zip(endpoint.joinable.clone()) {
+        tokio::spawn(join.ask(endpoint.clone(), host));
     }
 }
 
 async fn bind_and_start(
-    (node, nodes): (NodeId, Option<Nodes>),
+    (node, host): (NodeId, Option<Host>),
     endpoint: Endpoint,
     listen: Listen,
     routes: Routes,
@@ -333,7 +324,7 @@ async fn bind_and_start(
     if let Some(listener) = for_peers.as_ref().or(for_clients.as_ref()) {
         report_peer_port(listen.peer_address.as_ref().unwrap_or(&listen.address), listener);
     }
-    contact_peers(nodes, &endpoint, &listen);
+    contact_peers(host, &endpoint, &listen);
     let (guard, body_bytes_max) = (listen.guard.clone().for_server(), listen.body_bytes_max);
     let drain: Arc<Drain> = listen.mounted.clone().unwrap_or_default();
     let (shared_drain, backups) = (drain.clone(), endpoint.backups.get().cloned().and_then(Result::ok));

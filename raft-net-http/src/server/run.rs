@@ -93,7 +93,7 @@ async fn serve(node: &impl Served, mut start: Starting) -> Result<ExitCode, List
         let started = servers.insert(start.as_mut().await?);
         let notifying = async {
             if started.notifies_systemd {
-                notify_after_replay(node.served_nodes()).await;
+                notify_after_replay(node.host()).await;
             }
             pending::<()>().await;
         };

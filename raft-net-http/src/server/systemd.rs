@@ -2,12 +2,11 @@
 
 use std::{future::pending, time::Duration};
 
-use raft_actor::{shards::MAP_GROUP, status::Evidence};
+use raft_actor::{internal::host::Host, shards::MAP_GROUP, status::Evidence};
 use sd_notify::NotifyState;
 use tokio::time::{Instant, sleep};
 
 use super::exit::report_warning;
-use crate::nodes::Nodes;
 
 const EXTEND_EVERY: Duration = Duration::from_secs(1);
 /// The default of `TimeoutStartSec`.
@@ -19,10 +18,10 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Reports that the node is ready once it has replayed its own log. If the node fails there, this never
 /// returns, so that the start fails.
-pub(super) async fn notify_after_replay(nodes: Option<Nodes>) {
-    if let Some(nodes) = nodes {
+pub(super) async fn notify_after_replay(host: Option<Host>) {
+    if let Some(host) = host {
         tokio::select! {
-            () = replayed(&nodes) => {}
+            () = replayed(&host) => {}
             () = extend_timeout() => {}
         }
     }
@@ -39,10 +38,10 @@ async fn extend_timeout() {
     }
 }
 
-async fn replayed(nodes: &Nodes) {
+async fn replayed(host: &Host) {
     let (mut pause, mut replaying_at) = (PAUSE_MIN, Instant::now());
     loop {
-        let evidence: Evidence = nodes.evidence().await;
+        let evidence: Evidence = host.evidence().await;
         if is_ending(&evidence) {
             return pending().await;
         }

@@ -11,6 +11,7 @@ use std::{
 use raft_actor::{
     NodeId, StateMachineError,
     entry::SnapshotMeta,
+    internal::host::NeedsLeader,
     internal::{ReplicaContents, position_in},
     state_machine::Records,
     storage::StorageError,
@@ -25,7 +26,6 @@ use super::{
 };
 use crate::{
     disk::{Disk, RealDisk},
-    error::NeedsLeader,
     layout::{Layout, STORE_FOLDER, is_foreign},
     tools::inspect::{LogContent, inspect},
 };

@@ -3,23 +3,21 @@
 use std::sync::Arc;
 
 use raft_actor::{
-    BatchStateMachine, ClusterId, NodeId, StartError, StateMachineError,
-    internal::{Backend, SharedMonitor, execution::Executor},
-    runtime::BoxFuture,
+    BatchStateMachine, NodeId, StartError, StateMachineError,
+    internal::{
+        Backend, SharedMonitor,
+        execution::Executor,
+        host::{HostError, NeedsLeader, StateRepairs},
+    },
     state_machine::{RecordChange, Records},
 };
 use raft_actor_testkit::{
-    simulation::{Disk, Simulation, Workload, mixed::Startup},
+    simulation::{Disk, Simulation, Workload},
     stored::{OwnDatabase, SimulatedStore, StoredMachine},
 };
 
 use super::{Standalone, Store, StoreMachine, opening::Place};
-use crate::{
-    error::NeedsLeader,
-    identity::Identity,
-    testing::{simulated_disk::SimulatedDisk, simulation::SimulatedStorage},
-    tools::repair::SelfRepair,
-};
+use crate::testing::{simulated_disk::SimulatedDisk, simulation::SimulatedStorage};
 
 /// Returns a simulation in which each node keeps its log and its store in files on a simulated disk. Needs
 /// the feature `simulator` of `raft-service`.
@@ -140,18 +138,13 @@ impl<S: Store> OwnDatabase for Standalone<S> {
 }
 
 impl<S: Store> SimulatedStore for StoreMachine<S> {
-    fn open(start: &Startup) -> BoxFuture<'_, Result<(Self, Vec<String>), StartError>> {
-        Box::pin(async move {
-            let (place, mut repairs) =
-                (Place::simulated(files_of(&*start.disk)?, start.node, start.self_repair), Vec::new());
-            let NeedsLeader { problem, contents } = match StoreMachine::open(&place, None) {
-                Ok(machine) => return Ok((machine, repairs)),
-                Err(error) => *error.downcast().map_err(StartError::Load)?,
-            };
-            let identity = Identity { cluster_id: ClusterId(1), node_id: start.node };
-            let repair = SelfRepair::new(place.data.join("raft"), identity).with_disk(place.disk.clone());
-            repair.await_leader(&start.survey, contents, &problem).await?;
-            Ok((StoreMachine::open(&place, Some(&mut repairs)).map_err(StartError::Load)?, repairs))
-        })
+    fn open(
+        node: NodeId,
+        disk: &dyn Disk,
+        self_repair: bool,
+        repairs: StateRepairs<'_>,
+    ) -> Result<Self, HostError> {
+        let opened = StoreMachine::open(&Place::simulated(files_of(disk)?, node, self_repair), repairs);
+        opened.map_err(|error| if error.is::<NeedsLeader>() { error } else { StartError::Load(error).into() })
     }
 }

@@ -12,6 +12,7 @@ use std::{
 
 use parking_lot::Mutex;
 use raft_actor::{
+    internal::host::{NeedsLeader, RequiredFiles},
     runtime::{BoxFuture, SharedRuntime, sleep},
     storage::{GroupStorage, StorageError},
     types::{ClusterId, NodeId},
@@ -51,6 +52,11 @@ impl SimulatedStorage {
         let flush_max = Duration::from_micros([0, 0, 500, 8_000][seed as usize % 4]);
         let disk = SimulatedDisk::new();
         SimulatedStorage { flush_max, disk: Mutex::new(disk) }
+    }
+
+    fn repair_of(&self, files: RequiredFiles, node_id: NodeId) -> SelfRepair {
+        let identity = Identity { cluster_id: ClusterId(1), node_id };
+        SelfRepair::of(files, Path::new(NODE), identity).with_disk(Arc::new(self.disk.lock().clone()))
     }
 
     /// Returns what a process needs to open its files.
@@ -175,13 +181,17 @@ impl Disk for SimulatedStorage {
     }
 
     fn self_repair(&self, start: Startup) -> BoxFuture<'static, Result<Option<String>, StorageError>> {
-        let identity = Identity { cluster_id: ClusterId(1), node_id: start.node };
-        let repair =
-            SelfRepair::new(if start.has_database || start.has_store { LOG } else { NODE }, identity);
-        let repair = if start.has_store { repair.with_database() } else { repair };
-        let repair = repair.with_disk(Arc::new(self.disk.lock().clone()));
-        let repair = if start.has_shards { repair.with_shards() } else { repair };
+        let repair = self.repair_of(start.files, start.node);
         Box::pin(async move { repair.run(&start.survey).await })
+    }
+
+    fn await_leader(
+        &self,
+        start: Startup,
+        state: NeedsLeader,
+    ) -> BoxFuture<'static, Result<(), StorageError>> {
+        let repair = self.repair_of(RequiredFiles::Log, start.node);
+        Box::pin(async move { repair.await_leader(&start.survey, state).await })
     }
 
     fn end_faults(&self) {

@@ -23,6 +23,7 @@
 //! [`Simulation::sharded`] runs the same workload on sharded clusters.
 
 pub mod coverage;
+pub(crate) mod data_directory;
 mod engine;
 mod exchange;
 mod failed_command;

@@ -21,6 +21,7 @@ use crate::memory::{MemoryLog, MemorySnapshots};
 pub use raft_actor::storage::Storages;
 use raft_actor::{
     entry::{Entries, LogState, LogWrite, SnapshotMeta, SnapshotView},
+    internal::host::{NeedsLeader, RequiredFiles},
     node::Survey,
     runtime::{BoxFuture, SharedRuntime, sleep, sleep_until},
     storage::{Erasure, GroupStorage, LogStorage, Scrubber, SnapshotStorage, StorageError},
@@ -112,6 +113,12 @@ pub trait Disk: Send + Sync + 'static {
     fn self_repair(&self, _start: Startup) -> BoxFuture<'static, Result<Option<String>, StorageError>> {
         Box::pin(async { Ok(None) })
     }
+
+    /// Waits for a leader that can replace the database on this disk.
+    #[doc(hidden)]
+    fn await_leader(&self, _: Startup, state: NeedsLeader) -> BoxFuture<'static, Result<(), StorageError>> {
+        Box::pin(async { Err(StorageError::Waiting(state.problem)) })
+    }
 }
 
 /// A node that is about to open its disk.
@@ -121,12 +128,7 @@ pub trait Disk: Send + Sync + 'static {
 pub struct Startup {
     pub node: NodeId,
     pub survey: Survey,
-    pub has_shards: bool,
-    pub has_database: bool,
-    /// Whether that database is in the files of the disk.
-    pub has_store: bool,
-    pub self_repair: bool,
-    pub disk: Arc<dyn Disk>,
+    pub files: RequiredFiles,
 }
 
 /// Faults of a disk.

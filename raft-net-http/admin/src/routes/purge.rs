@@ -91,12 +91,12 @@ pub(crate) async fn purge_own(process: &Process) -> Result<(), ApiError> {
     // The groups can share a log, which handles one erasure at a time.
     let _turn = process.purging.lock().await;
     for _ in 0..SETTLING_CHECKS_MAX {
-        if other_groups(process, &process.nodes.all()).await?.is_empty() {
+        if other_groups(process, &process.host.nodes()).await?.is_empty() {
             break;
         }
         sleep(CHECK_EVERY).await;
     }
-    let nodes = process.nodes.all();
+    let nodes = process.host.nodes();
     let others: Vec<String> = other_groups(process, &nodes).await?;
     let failed = |group, reason: String| {
         let place = if process.groups().is_some() { format!("group {group}: ") } else { String::new() };

@@ -97,7 +97,7 @@ impl Process {
     }
 
     fn founder(&self) -> Result<(Arc<dyn AnyNode>, InitSettings), ApiError> {
-        let node = self.nodes.main_group().filter(|_| self.groups().is_none() || self.is_sharded());
+        let node = self.host.main_group().filter(|_| self.groups().is_none() || self.is_sharded());
         node.zip(self.resources.init_settings().cloned()).ok_or_else(|| {
             let message = "`raftctl init` needs a program with `Settings`, and with one Raft group or \
                            shards; start the initial members once with `--join=false`";

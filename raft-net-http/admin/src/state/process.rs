@@ -12,13 +12,16 @@ use raft_actor::{
     Config, FRAMEWORK_VERSION,
     events::EventKind,
     groups::Groups,
-    internal::{ProblemKind, build_id, notices_of_statuses},
+    internal::{ProblemKind, build_id, host::Host, notices_of_statuses},
     node::AnyNode,
     status::{Evidence, Status},
     types::{ClusterId, GroupId, NodeId, Role},
 };
 use raft_actor_protocol::{ApiError, NodeStatus, error::ErrorKind, events::ChangeEvent};
-use raft_net_http::{Endpoint, Nodes, internal::Resources};
+use raft_net_http::{
+    Endpoint,
+    internal::{Resources, missing_group},
+};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -36,7 +39,7 @@ const STATUS_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 const CHANGE_TIMEOUT_MIN: Duration = Duration::from_secs(15);
 
 pub(crate) struct Process {
-    pub(crate) nodes: Nodes,
+    pub(crate) host: Host,
     pub(crate) purging: tokio::sync::Mutex<()>,
     pub(crate) founding: tokio::sync::Mutex<()>,
     pub(crate) cluster_id: ClusterId,
@@ -52,10 +55,10 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    pub(crate) fn new(nodes: Nodes, endpoint: &Endpoint) -> Process {
+    pub(crate) fn new(host: Host, endpoint: &Endpoint) -> Process {
         let (cluster_id, alarms) = (endpoint.cluster_id(), Alarms::new(endpoint.resources()));
         Process {
-            nodes,
+            host,
             purging: Default::default(),
             founding: Default::default(),
             cluster_id,
@@ -71,12 +74,12 @@ impl Process {
     }
 
     pub(crate) fn id(&self) -> NodeId {
-        self.nodes.id()
+        self.host.id()
     }
 
     /// Returns `None` if the program has a single group.
     pub(crate) fn groups(&self) -> Option<&Groups> {
-        self.nodes.groups()
+        self.host.groups()
     }
 
     pub(crate) fn is_sharded(&self) -> bool {
@@ -95,8 +98,8 @@ impl Process {
     }
 
     pub(super) fn longest(&self, setting: fn(&Config) -> Duration) -> Duration {
-        self.nodes
-            .all()
+        self.host
+            .nodes()
             .values()
             .filter_map(|node| node.known_config())
             .map(setting)
@@ -112,14 +115,18 @@ impl Process {
 
     /// Returns the node of the group that a request names.
     pub(crate) fn local(&self, group: Option<GroupId>) -> Result<LocalNode, ApiError> {
-        let node = self.nodes.select(group).map_err(|error| match self.groups() {
-            Some(_) => error,
-            // Another node would not help the operator.
-            None => {
-                ApiError::new(ErrorKind::Invalid, "this program has a single Raft group; do not name a group")
+        let node = match (self.groups(), group) {
+            (Some(_), None) => return Err(ApiError::group_required()),
+            (Some(groups), Some(group)) => {
+                groups.nodes().remove(&group).ok_or_else(|| missing_group(self.id(), group))?
             }
-        })?;
-        let node = node.into_owned();
+            // Another node would not help the operator.
+            (None, _) => {
+                let node = self.host.main_group().filter(|node| group.is_none_or(|it| it == node.group()));
+                let message = "this program has a single Raft group; do not name a group";
+                node.ok_or_else(|| ApiError::new(ErrorKind::Invalid, message))?
+            }
+        };
         let (history, startup_repairs) = (self.history(node.group()), self.startup_repairs.clone());
         Ok(LocalNode { node, cluster_id: self.cluster_id, history, startup_repairs })
     }
@@ -131,7 +138,7 @@ impl Process {
 
     /// Returns each node with its status. Leaves out groups that the program has shut down.
     pub(crate) async fn statuses(&self) -> Vec<(Arc<dyn AnyNode>, Status)> {
-        let (statuses, mut nodes) = (self.nodes.evidence().await.groups, self.nodes.all());
+        let (statuses, mut nodes) = (self.host.evidence().await.groups, self.host.nodes());
         statuses.into_iter().filter_map(|(group, status)| Some((nodes.remove(&group)?, status))).collect()
     }
 
@@ -139,7 +146,7 @@ impl Process {
     pub(crate) async fn evidence(&self) -> Evidence {
         // The alarms can take a while, and the statuses must be fresh.
         let (alarms, mut problems) = self.alarms.current().await;
-        let mut evidence = self.nodes.evidence().await;
+        let mut evidence = self.host.evidence().await;
         evidence.alarms.extend(alarms);
         problems.extend(notices_of_statuses(&evidence));
         // The counts of the replicas differ, so each of them would add a line.
@@ -153,7 +160,7 @@ impl Process {
         }
         problems.into_iter().for_each(|problem| problem.add_to(&mut evidence));
         // A sharded node reports its own settings, which differ from those of group 0.
-        if let Some(node) = self.nodes.main_group().filter(|_| evidence.settings.is_empty()) {
+        if let Some(node) = self.host.main_group().filter(|_| evidence.settings.is_empty()) {
             evidence.settings = node.known_config().map(Config::common_settings).unwrap_or_default();
         }
         evidence.framework_version = Some(FRAMEWORK_VERSION.to_owned());
@@ -181,7 +188,7 @@ impl Process {
         let process = self.clone();
         let record = async move {
             loop {
-                let nodes = process.nodes.all();
+                let nodes = process.host.nodes();
                 process.histories.lock().retain(|group, _| nodes.contains_key(group));
                 for (group, node) in nodes.into_iter().filter(|(_, node)| !node.has_stopped()) {
                     process.history(group).record(node);

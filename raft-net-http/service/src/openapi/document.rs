@@ -11,7 +11,7 @@ use raft_actor_client::{
 use serde_json::{Map, Value, json};
 
 use super::{rewrites::REFERENCE_PREFIX, schemas::Schemas};
-use crate::server_parts::{Nodes, ServerParts};
+use crate::server_parts::ServerParts;
 
 const ERROR: &str = "RaftError";
 
@@ -32,7 +32,7 @@ pub(super) fn of(server: &ServerParts, Schemas { operations, mut named }: Schema
         "How recent the answer must be. `within=` takes milliseconds. Default: linearizable.",
         json!({ "type": "string", "pattern": "^(linearizable|lease|local|within=[0-9]{1,12})$" }),
     );
-    let shard = matches!(server.nodes, Nodes::Sharded(_)).then(|| {
+    let shard = server.host.groups().is_some().then(|| {
         header(
             SHARD_HEADER,
             "The shard, for a query without a routing key.",

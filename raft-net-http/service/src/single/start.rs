@@ -1,18 +1,19 @@
 //! Starts a service with one Raft group from its parts.
 
-use std::{error::Error, future::ready, sync::Arc};
+use std::{error::Error, future::ready};
 
 use raft_actor::{
     BatchStateMachine, Node, NodeBuilder, SerdeMachine, Sessions, StateMachine, StateMachineError,
     error::StartError,
-    internal::{ProblemKind, SharedMonitor},
-    runtime::SharedRuntime,
+    internal::{
+        ProblemKind, SharedMonitor,
+        host::{HostError, RequiredFiles, Started, StateRepairs},
+    },
     state_machine::Codec,
     storage::{LogStorage, SnapshotStorage, StorageError},
-    transport::Transport,
 };
 use raft_actor_admin::Admin;
-use raft_net_http::{Settings, cannot_start, internal::HttpAddresses, settings::SettingsError};
+use raft_net_http::{Settings, cannot_start, settings::SettingsError};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{CustomService, Service, Single};
@@ -21,11 +22,12 @@ use crate::{
     defaults::for_service,
     form,
     initial_state::InitialState,
+    into_send_sync,
     kind::Setup,
     logging,
     offline::program::Program,
-    parts,
-    storage::{self, Files},
+    parts::{self, HttpHost},
+    storage::{self, Contents},
     witness,
 };
 
@@ -55,7 +57,7 @@ impl<S: StateMachine + PartialEq + Serialize + DeserializeOwned> Service<S> {
             |machine| machine,
             |machine| Program::in_memory(machine.expect(IN_MEMORY), Some(Codec::SERDE)),
         );
-        builder.setup.files = Files::LogAndSnapshots;
+        builder.setup.files = RequiredFiles::LogAndSnapshots;
         builder.setup.initial_state =
             Some(|settings, machine| InitialState::in_memory(settings, machine, &Codec::SERDE));
         builder
@@ -80,24 +82,24 @@ const WITNESS: &str = "the setting `witness` is on, but a witness has no state; 
                        `start_or_exit` if it needs your own transport";
 
 /// If the disk of a store fails during a restore, the exit code and the advice are those for the disk.
-fn start_error(error: StartError) -> Box<dyn Error> {
-    match error {
-        StartError::Restore(cause) if cause.is::<StorageError>() => cause,
-        error => error.into(),
+fn start_error(error: HostError) -> Box<dyn Error> {
+    match error.downcast::<StartError>().map(|error| *error) {
+        Ok(StartError::Restore(cause)) if cause.is::<StorageError>() => cause,
+        Ok(error) => error.into(),
+        Err(error) => error,
     }
 }
 
-/// A change to the builder of the node. That builder needs the node id, which comes with the settings.
-type Step<M> = Box<dyn FnOnce(NodeBuilder<Sessions<M>>, &Settings) -> NodeBuilder<Sessions<M>> + Send>;
+/// A change to the builder of the node, which exists only during the start.
+type Step<M> = Box<dyn FnOnce(NodeBuilder<Sessions<M>>) -> NodeBuilder<Sessions<M>> + Send>;
 
 type CheckInitialState<M> = fn(&Settings, &M) -> Result<InitialState, String>;
 
 pub(crate) enum Machine<M> {
     Ready(M),
-    /// Opens a state in the data directory that must match the log. Once a leader has responded, it gets the
-    /// list of repairs, and may replace an unusable state.
+    /// Opens a state in the data directory that must match the log.
     #[cfg_attr(not(feature = "redb"), allow(dead_code))]
-    OnDisk(fn(&Settings, Option<&mut Vec<String>>) -> Result<M, StateMachineError>),
+    OnDisk(fn(&Settings, StateRepairs<'_>) -> Result<M, StateMachineError>),
 }
 
 /// Replaces parts of a [`Service`], and starts it. Each part defaults to that of [`Service::start`].
@@ -125,14 +127,12 @@ pub(crate) struct SingleSetup<S, M: BatchStateMachine> {
     /// Lets operators see and correct the rows of a store.
     pub(crate) serve_tables: fn(&Admin, &Node<Sessions<M>>, SharedMonitor),
     steps: Vec<Step<M>>,
-    has_storage: bool,
-    has_snapshots: bool,
-    files: Files,
+    files: RequiredFiles,
 }
 
 impl<S, M: BatchStateMachine> Setup for SingleSetup<S, M> {
-    fn check(&self, settings: &Settings) -> Result<(), SettingsError> {
-        if self.has_storage {
+    fn check(&self, settings: &Settings, has_own_log: bool) -> Result<(), SettingsError> {
+        if has_own_log {
             return settings.check();
         }
         storage::check(settings)?;
@@ -148,14 +148,6 @@ impl<S, M: BatchStateMachine> Setup for SingleSetup<S, M> {
         let machine = if let Machine::Ready(machine) = self.machine { Some(machine) } else { None };
         (self.program)(machine)
     }
-
-    fn note_transport(&mut self, own: Arc<dyn Transport>, found: HttpAddresses) {
-        self.steps.push(Box::new(|node, settings| node.transport(settings.beside_http(own, found))));
-    }
-
-    fn note_runtime(&mut self, runtime: SharedRuntime) {
-        self.steps.push(Box::new(|node, _| node.runtime(runtime)));
-    }
 }
 
 impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
@@ -165,7 +157,11 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         program: fn(Option<M>) -> Program,
     ) -> ServiceBuilder<S, M> {
         Builder::of(SingleSetup {
-            files: if matches!(machine, Machine::OnDisk(_)) { Files::Store } else { Files::Log },
+            files: if matches!(machine, Machine::OnDisk(_)) {
+                RequiredFiles::Store
+            } else {
+                RequiredFiles::Log
+            },
             machine,
             state,
             program,
@@ -173,32 +169,40 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
             unlisted_tables: |_| None,
             serve_tables: |_, _, _| {},
             steps: Vec::new(),
-            has_storage: false,
-            has_snapshots: false,
         })
     }
 
     /// Sets the storage for the log. Default: files in the directory `raft` of the data directory.
     pub fn storage(mut self, storage: impl LogStorage) -> ServiceBuilder<S, M> {
-        self.setup.has_storage = true;
-        self.configure(|node| node.storage(storage))
+        self.parts.storage.log = Some(Box::new(storage));
+        self
     }
 
     /// Sets the storage for snapshots. Default: files in the directory `snapshots` of the data directory.
     pub fn snapshots(mut self, snapshots: impl SnapshotStorage) -> ServiceBuilder<S, M> {
-        self.setup.has_snapshots = true;
-        self.configure(|node| node.snapshots(snapshots))
+        self.parts.storage.snapshots = Some(Box::new(snapshots));
+        self.setup.files = RequiredFiles::Log;
+        self
+    }
+
+    /// Says that a custom state machine can't start without its snapshot, so `self_repair` also covers that.
+    /// This is public only for the example.
+    #[doc(hidden)]
+    pub fn with_state_in_memory(mut self) -> ServiceBuilder<S, M> {
+        self.setup.files = RequiredFiles::LogAndSnapshots;
+        self
     }
 
     /// Changes the builder of the node after the settings have been applied, for example to add an observer.
+    /// A part that you set here replaces that of any other method.
     ///
     /// To replace a storage, use the methods of this builder. Otherwise, the default storage is opened, too.
     pub fn configure(
         mut self,
         change: impl FnOnce(NodeBuilder<Sessions<M>>) -> NodeBuilder<Sessions<M>> + Send + 'static,
     ) -> ServiceBuilder<S, M> {
-        self.setup.files = Files::Log;
-        self.setup.steps.push(Box::new(|node, _| change(node)));
+        self.setup.files = RequiredFiles::Log;
+        self.setup.steps.push(Box::new(change));
         self
     }
 
@@ -208,68 +212,53 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
     ///
     /// The storage or the trace file can't be opened, the settings describe a witness, or
     /// [`NodeBuilder::start`] fails. [`cannot_start`] logs the error, and returns the exit code for it.
-    /// [`into_send_sync`](crate::into_send_sync) lets it cross threads.
-    pub async fn start(mut self) -> Result<Service<S, M>, Box<dyn Error>> {
-        let settings: Settings;
-        (self, settings) = self.load_settings();
+    /// [`into_send_sync`] lets it cross threads.
+    pub async fn start(self) -> Result<Service<S, M>, Box<dyn Error>> {
+        let (Builder { setup, parts, defaults, early_exit: _early_exit, .. }, settings) =
+            self.load_settings();
         let settings = for_service(settings);
-        logging::start();
         if settings.witness {
             return Err(WITNESS.into());
         }
-        settings.check_peers().await?;
-        let has_store = matches!(self.setup.machine, Machine::OnDisk(_));
-        if has_store || !self.setup.has_storage {
-            storage::check_log(&settings)?;
-            form::check(&settings, has_store)?;
-        }
-        let mut repairs = Vec::new();
-        if !self.setup.has_storage {
-            repairs.extend(storage::repair(&settings, &self.parts, self.setup.files).await?);
-        }
-        let machine = match self.setup.machine {
-            Machine::Ready(machine) => Ok(machine),
-            Machine::OnDisk(open) => match open(&settings, None) {
-                Err(error) => storage::await_leader(&settings, &self.parts, error)
-                    .await
-                    .and_then(|()| open(&settings, Some(&mut repairs))),
-                opened => opened,
-            },
+        let (has_log, has_snapshots) = (parts.storage.has_log(), parts.storage.snapshots.is_some());
+        let found = parts.http_addresses.clone();
+        let (mut ready_machine, open_on_disk) = match setup.machine {
+            Machine::Ready(machine) => (Some(machine), None),
+            Machine::OnDisk(open) => (None, Some(open)),
         };
-        let mut machine = machine.map_err(|error| error as Box<dyn Error>)?;
-        let check = self.setup.initial_state.filter(|_| !self.setup.has_storage);
-        let initial_state = check.map(|check| check(&settings, &machine)).transpose()?;
-        let (database, unlisted) =
-            (machine.backend().and_then(|it| it.monitor()), (self.setup.unlisted_tables)(&machine));
-        let mut builder = settings
-            .configure(Node::builder(settings.node_id, Sessions::new(machine)))?
-            .transport(settings.transport().with_sharding(false));
-        if !self.setup.has_storage {
-            builder = builder.storage(storage::open_log(&settings, &self.parts)?);
-        }
-        if !self.setup.has_snapshots {
-            builder = builder.snapshots(storage::open_snapshots(&settings)?);
-        }
-        let builder = self.setup.steps.into_iter().fold(builder, |builder, step| step(builder, &settings));
-        let node = builder.start().await.map_err(start_error)?;
-        if let Err(error) = parts::listen(self.on_inbox, &settings, node.inbox()) {
-            node.shutdown().await;
-            return Err(error.into());
-        }
-        let mut service = Service::new(node, self.setup.state, settings, self.parts.http_addresses);
+        let has_store = open_on_disk.is_some();
+        let (mut initial_state, mut database, mut unlisted) = (None, None, None);
+        let open_state = |repairs: StateRepairs<'_>| {
+            let mut machine: M = match open_on_disk {
+                Some(open) => open(&settings, repairs)?,
+                None => ready_machine.take().expect("only a state on disk opens twice"),
+            };
+            let check = setup.initial_state.filter(|_| !has_log);
+            initial_state = check.map(|check| check(&settings, &machine)).transpose()?;
+            database = machine.backend().and_then(|it| it.monitor());
+            unlisted = (setup.unlisted_tables)(&machine);
+            Ok(Sessions::new(machine))
+        };
+        let configure = |builder| {
+            let builder = settings.configure_in_host(builder).map_err(into_send_sync)?;
+            Ok(setup.steps.into_iter().fold(builder, |builder, step| step(builder)))
+        };
+        let contents = if has_store { Contents::Store } else { Contents::Snapshots };
+        let builder = parts.into_host(&settings, contents, setup.files).await.map_err(start_error)?;
+        let Started { host, node, repairs } =
+            builder.start_node(open_state, configure).await.map_err(start_error)?;
+        let mut service = Service::new(node, setup.state, HttpHost::new(host, repairs, settings, found));
         if let Some(database) = database {
             form::record_store(&service.settings().data);
-            (self.setup.serve_tables)(service.admin(), service.node(), database.clone());
+            (setup.serve_tables)(service.admin(), service.node(), database.clone());
             let alarm = |message: String| ProblemKind::NoSpaceForCopy.alarm(message);
             service = service.with_alarms(move || ready(Vec::from_iter(database.space_warning().map(alarm))));
         }
         let endpoint = service.server.endpoint.clone();
-        self.defaults.warn_if_ignored(&endpoint, service.node().config());
+        defaults.warn_if_ignored(&endpoint, service.node().config());
         unlisted.inspect(|message| endpoint.warn(ProblemKind::TablesAreUnlisted, message));
-        service.admin().report_startup_repairs(repairs);
-        if self.setup.has_storage || self.setup.has_snapshots {
-            let checks_state = self.setup.initial_state.is_some();
-            parts::report_own_storage(&endpoint, service.settings(), self.setup.has_storage, checks_state);
+        if has_log || has_snapshots {
+            parts::report_own_storage(&endpoint, service.settings(), has_log, setup.initial_state.is_some());
         }
         match initial_state {
             // A new replica would replay the log with the new capacity. A snapshot has the stored one.
@@ -287,7 +276,7 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
         let (builder, settings) = self.load_settings();
         if settings.witness {
             let mut parts = builder.parts;
-            if builder.on_inbox.is_none() && !builder.setup.steps.is_empty() {
+            if parts.on_inbox.is_none() && (parts.has_own() || !builder.setup.steps.is_empty()) {
                 logging::start();
                 tracing::warn!(
                     "a witness ignores the builder's parts, and uses the default storage and transport; for \
@@ -295,7 +284,7 @@ impl<S: 'static, M: BatchStateMachine> ServiceBuilder<S, M> {
                 );
                 (parts.transport, parts.runtime) = (None, None);
             }
-            exit(witness::serve_boxed(&settings, parts, builder.on_inbox).await);
+            exit(witness::serve_boxed(&settings, parts).await);
         }
         builder.start().await.unwrap_or_else(|error| exit(cannot_start(error)))
     }

@@ -36,7 +36,7 @@ pub(crate) async fn respond(
         Ok(from) => from,
         Err(error) => return rejection(&error).map_body(|_, answer| close_after(answer, body.into_inner())),
     };
-    let join = endpoint.joinable.as_ref().map(|nodes| move |address| admit(nodes, from, address, is_witness));
+    let join = endpoint.joinable.as_ref().map(|host| move |address| admit(host, from, address, is_witness));
     let greet = |address| endpoint.discovery.respond(from, address);
     let release = request.headers().get(RELEASE_HEADER).and_then(|it| it.to_str().ok()).unwrap_or_default();
     let answer = endpoint.responder.get().map(|responder| move |text| responder(text, release));

@@ -8,7 +8,11 @@ use std::{
     time::Duration,
 };
 
-use raft_actor::{internal::ReplicaContents, node::Survey, storage::StorageError};
+use raft_actor::{
+    internal::host::{NeedsLeader, RequiredFiles},
+    node::Survey,
+    storage::StorageError,
+};
 
 use super::{
     own_log,
@@ -63,10 +67,17 @@ impl SelfRepair {
         SelfRepair(Directory { is_sharded: true, ..self.0 })
     }
 
-    /// Says that a log has its snapshots next to it. This method is public only for `raft-service`.
+    /// Prepares the repair of some `files` in a data directory with the usual layout. This method is public
+    /// only for `raft-service`.
     #[doc(hidden)]
-    pub fn with_database(self) -> SelfRepair {
-        SelfRepair(Directory { has_database: true, ..self.0 })
+    pub fn of(files: RequiredFiles, data: &Path, node: Identity) -> SelfRepair {
+        let log = SelfRepair::new(data.join("raft"), node);
+        match files {
+            RequiredFiles::Log => log,
+            RequiredFiles::Store => SelfRepair(Directory { has_database: true, ..log.0 }),
+            RequiredFiles::LogAndSnapshots => SelfRepair::new(data, node),
+            RequiredFiles::Shards => SelfRepair::new(data, node).with_shards(),
+        }
     }
 
     /// Returns the description of the repair, if there was one, for `Admin::report_startup_repairs` of
@@ -92,15 +103,11 @@ impl SelfRepair {
     /// Waits for a leader that can replace the database next to this log. This method is public only for
     /// `raft-service`.
     #[doc(hidden)]
-    pub async fn await_leader(
-        &self,
-        survey: &Survey,
-        contents: ReplicaContents,
-        problem: &str,
-    ) -> Result<(), StorageError> {
+    pub async fn await_leader(&self, survey: &Survey, state: NeedsLeader) -> Result<(), StorageError> {
+        let NeedsLeader { problem, contents } = state;
         let no_log = || waiting(&format!("{problem}, and {} has no log", self.0.path.display()));
         let replica = self.0.replica(&self.0.path, contents).ok_or_else(no_log)?;
-        self.with_stored_members(survey).await_leaders(&[replica], problem).await
+        self.with_stored_members(survey).await_leaders(&[replica], &problem).await
     }
 
     async fn repair_with_leaders(&self, survey: &Survey) -> Result<Option<String>, StorageError> {

@@ -22,26 +22,27 @@ use super::{
 };
 use crate::{
     database::DurableMachine,
-    network::{Network, NetworkTransport},
+    network::Network,
     release::Release,
     simulation::{
+        data_directory::{SimulatedDirectory, start_error},
         engine::{ATTEMPT_TIMEOUT, Engine, Machine, Process},
         monitor::CoreObserver,
-        sharded::{MonitoredGroups, first_failure},
-        storage::{NodeContext, Startup},
+        sharded::first_failure,
+        storage::NodeContext,
     },
 };
 use raft_actor::{
-    BatchStateMachine, ClusterId, Consistency, GroupId, Groups, Node, NodeBuilder, NodeId, Queries,
-    SerdeMachine, Sessions, ShardedNode, ShutdownOutcome, StartError, WriteError,
+    BatchStateMachine, ClusterId, Consistency, GroupId, Node, NodeBuilder, NodeId, Queries, SerdeMachine,
+    Sessions, ShardedNode, ShutdownOutcome, StartError, WriteError,
     core::{Effect, Input, Raft},
     internal::{
         KeyRefusal, KeyedRequest,
-        joining::{Admission, admit, ask_to_join},
+        host::{Admission, Host, HostBuilder, HostError, RequiredFiles, Started, StateRepairs},
     },
-    node::{AnyNode, Survey},
+    node::AnyNode,
     observer::{Observer, Step},
-    runtime::{Affinity, BoxFuture, SharedRuntime, sleep, timeout},
+    runtime::{Affinity, BoxFuture, Runtime, SharedRuntime, timeout},
     shards::{MAP_GROUP, MapChange, shard_of},
     transport::{Inbox, Transport},
     types::{Role, Time},
@@ -53,7 +54,7 @@ pub(super) const DATA_GROUPS: u32 = 2;
 #[derive(Clone)]
 pub(super) struct Server {
     application: Application,
-    inbox: Arc<dyn Inbox>,
+    host: Host,
     /// The replica of group 0.
     pub(super) main: Arc<dyn AnyNode>,
     machine: SharedRuntime,
@@ -66,7 +67,7 @@ pub(super) enum Application {
     Plain(Node<DurableMachine<SerdeMachine<Counters>>>),
     Stored(Arc<dyn StoredNode>),
     Witness,
-    Sharded(Groups, ShardedNode<SerdeMachine<Counters>>),
+    Sharded(ShardedNode<Plain>),
 }
 
 /// One start of one machine.
@@ -78,97 +79,91 @@ pub(super) struct Start {
 }
 
 type Plain = SerdeMachine<Counters>;
-type Started = (Arc<dyn Inbox>, Arc<dyn AnyNode>, Application);
-pub(super) type StartStore = fn(&Start, Startup) -> BoxFuture<'_, Result<Started, StartError>>;
+type Starting<'a> = BoxFuture<'a, Result<(Host, Application), HostError>>;
+pub(super) type StartStore = fn(&Start) -> Starting<'_>;
 
-pub(super) fn start_store<M: CountingStore>(
-    start: &Start,
-    startup: Startup,
-) -> BoxFuture<'_, Result<Started, StartError>> {
+pub(super) fn start_store<M: CountingStore>(start: &Start) -> Starting<'_> {
     Box::pin(async move {
-        let (store, repairs) = M::open(&startup).await?;
-        repairs.iter().for_each(|action| start.note_repair(action));
+        let (id, disk) = (start.id(), start.engine.machine(start.index).disk);
+        let open = |repairs: StateRepairs<'_>| M::open(id, &*disk, start.engine.config.self_repair, repairs);
         if start.recipe.has_keys() {
             let answers: Answers<Sessions<M>> = (|store, query| store.answer(query.key), M::ANSWER_IN_VIEW);
-            return start.with_keys(startup.node, store, answers).await;
+            return start.with_keys(open, answers).await;
         }
-        let node = start.plain(Node::builder(startup.node, store))?.start().await?;
-        Ok((node.inbox(), (&node).into(), Application::Stored(Arc::new(node))))
+        let (host, node) =
+            start.note_repairs(start.builder().start_node(open, |it| start.configure(it)).await?);
+        Ok((host, Application::Stored(Arc::new(node))))
     })
 }
 
 impl Start {
-    async fn with_keys<M: BatchStateMachine<Command = (u8, Bytes), Output = i64>>(
-        &self,
-        id: NodeId,
-        state: M,
-        answers: Answers<Sessions<M>>,
-    ) -> Result<Started, StartError> {
-        let node = self.plain(Node::builder(id, Sessions::new(state)))?.start().await?;
-        for (outbox, concurrency, send) in self.receivers() {
-            node.deliver_outbox_concurrently(outbox, concurrency, send);
-        }
-        Ok((node.inbox(), (&node).into(), Application::Stored(Arc::new(WithKeys(node, answers)))))
-    }
-
-    fn note_repair(&self, action: &str) {
-        let text = format!("node {} {action}", self.engine.context(self.index).node);
-        self.journal.action(Ingredient::StartupRepair, self.engine.runtime.now(), text);
-    }
-
     pub(super) async fn run(self) -> Result<Server, StartError> {
-        let (machine, id) = (self.engine.machine(self.index), self.engine.context(self.index).node);
-        let has_database = self.recipe.has(Ingredient::Databases);
-        let (has_shards, config) = (self.recipe.has(Ingredient::Shards), &self.engine.config);
-        let runtime: SharedRuntime = Arc::new(machine.sim_node);
-        let survey = Survey::new(id, self.members(), self.transport(), runtime.clone(), config);
-        let (has_store, disk) =
-            (self.recipe.store.is_some() && !self.recipe.is_witness(id), machine.disk.clone());
-        let self_repair = config.self_repair;
-        let startup = Startup { node: id, survey, has_shards, has_database, has_store, self_repair, disk };
-        if config.self_repair
-            && let Some(action) = machine.disk.self_repair(startup.clone()).await?
-        {
-            self.note_repair(&action);
-        }
-        let (inbox, main, application) = if has_shards {
-            let (groups, node) = self.sharded().await?;
-            for (outbox, concurrency, send) in self.receivers() {
-                node.deliver_outbox_concurrently(outbox, concurrency, send);
-            }
-            (groups.inbox(), groups.nodes()[&MAP_GROUP].clone(), Application::Sharded(groups, node))
-        } else if self.recipe.is_witness(id) {
-            let node = self.plain(Node::witness(id))?.start().await?;
-            (node.inbox(), (&node).into(), Application::Witness)
-        } else if let Some(start_store) = self.recipe.store {
-            start_store(&self, startup).await?
-        } else {
-            let state = Plain::default();
-            let database = has_database.then_some(machine.database);
-            if self.recipe.has_keys() && runtime.random().is_multiple_of(2) {
-                // Another type is another build, which waits for the receipts of the first one.
-                let state = DurableMachine::new(Release::Current(state), database);
-                let answer = |it: &Sessions<DurableMachine<Release<Plain, Plain>>>, query| {
-                    let (Release::Previous(state) | Release::Current(state)) = it.machine().machine();
-                    state.answer(query)
-                };
-                self.with_keys(id, state, (answer, None)).await?
-            } else if self.recipe.has_keys() {
-                let state = DurableMachine::new(state, database);
-                self.with_keys(id, state, (|it, query| it.machine().machine().answer(query), None)).await?
-            } else {
-                let state = DurableMachine::new(state, database);
-                let node = self.plain(Node::builder(id, state))?.start().await?;
-                (node.inbox(), (&node).into(), Application::Plain(node))
-            }
+        let (host, application) = self.start_application().await.map_err(start_error)?;
+        let server = Server {
+            application,
+            main: host.main_group().expect("group 0 starts with its host"),
+            host,
+            machine: self.engine.context(self.index).runtime,
+            clock: self.engine.runtime.clone(),
         };
-        let server =
-            Server { application, inbox, main, machine: runtime, clock: self.engine.runtime.clone() };
-        if config.self_repair {
+        if self.engine.config.self_repair {
             let host = self.host();
             server.machine.spawn("join", Affinity::Any, Box::pin(self.join(server.clone(), host)));
         }
         Ok(server)
+    }
+
+    async fn start_application(&self) -> Result<(Host, Application), HostError> {
+        if self.recipe.has(Ingredient::Shards) {
+            return self.sharded().await;
+        }
+        if self.recipe.is_witness(self.id()) {
+            let (host, _) = self.note_repairs(self.builder().start_witness(|it| self.configure(it)).await?);
+            return Ok((host, Application::Witness));
+        }
+        if let Some(start_store) = self.recipe.store {
+            return start_store(self).await;
+        }
+        let Machine { database, sim_node, .. } = self.engine.machine(self.index);
+        let database = || self.recipe.has(Ingredient::Databases).then(|| database.clone());
+        let open = |_: StateRepairs<'_>| Ok(DurableMachine::new(Plain::default(), database()));
+        if !self.recipe.has_keys() {
+            let (host, node) =
+                self.note_repairs(self.builder().start_node(open, |it| self.configure(it)).await?);
+            return Ok((host, Application::Plain(node)));
+        }
+        if !sim_node.random().is_multiple_of(2) {
+            return self.with_keys(open, (|it, query| it.machine().machine().answer(query), None)).await;
+        }
+        // Another type is another build, which waits for the receipts of the first one.
+        let open =
+            |_: StateRepairs<'_>| Ok(DurableMachine::new(Release::Current(Plain::default()), database()));
+        let answer = |it: &Sessions<DurableMachine<Release<Plain, Plain>>>, query| {
+            let (Release::Previous(state) | Release::Current(state)) = it.machine().machine();
+            state.answer(query)
+        };
+        self.with_keys(open, (answer, None)).await
+    }
+
+    async fn with_keys<M: BatchStateMachine<Command = (u8, Bytes), Output = i64>>(
+        &self,
+        open: impl Fn(StateRepairs<'_>) -> Result<M, HostError> + Send,
+        answers: Answers<Sessions<M>>,
+    ) -> Result<(Host, Application), HostError> {
+        let open = move |repairs: StateRepairs<'_>| open(repairs).map(Sessions::new);
+        let (host, node) = self.note_repairs(self.builder().start_node(open, |it| self.configure(it)).await?);
+        for (outbox, concurrency, send) in self.receivers() {
+            node.deliver_outbox_concurrently(outbox, concurrency, send);
+        }
+        Ok((host, Application::Stored(Arc::new(WithKeys(node, answers)))))
+    }
+
+    fn note_repairs<N>(&self, Started { host, node, repairs }: Started<N>) -> (Host, N) {
+        for action in repairs {
+            let text = format!("node {} {action}", self.id());
+            self.journal.action(Ingredient::StartupRepair, self.engine.runtime.now(), text);
+        }
+        (host, node)
     }
 
     /// Carries the node's requests to join, as the server of `raft-net-http` does.
@@ -185,79 +180,88 @@ impl Start {
             if initial.iter().all(|it| ids.contains_key(it)) { initial } else { ids.into_keys().collect() }
         };
         let ask_members = || join_all(Vec::from_iter(listed().into_iter().filter(|it| *it != id).map(ask)));
-        ask_to_join(server.main.clone(), self.engine.config.election_timeout_max, ask_members, |time| {
-            sleep(&*server.machine, time)
-        })
-        .await;
+        server.host.join(ask_members).await;
     }
 
     async fn ask(&self, id: NodeId, host: NodeId, member: NodeId) -> Option<Admission> {
         let address = Network::address(self.engine.host_of(member));
         self.engine.network.transport(host).connect(member, &address).await.ok()?;
         let member = self.engine.running().into_iter().find(|it| it.id() == member)?;
-        Some(admit(&*member.main, id, &Network::address(host), self.recipe.is_witness(id)).await)
+        Some(member.host.admit(id, &Network::address(host), self.recipe.is_witness(id)).await)
     }
 
-    fn with_build(&self, runtime: SharedRuntime) -> SharedRuntime {
-        let node = self.engine.context(self.index).node;
-        if self.recipe.has(Ingredient::Panics) { panics::with_build(runtime, node) } else { runtime }
+    fn id(&self) -> NodeId {
+        self.engine.context(self.index).node
     }
 
     fn host(&self) -> NodeId {
-        self.engine.host_of(self.engine.context(self.index).node)
+        self.engine.host_of(self.id())
     }
 
-    fn transport(&self) -> NetworkTransport {
-        self.engine.network.transport(self.host())
+    fn required_files(&self) -> RequiredFiles {
+        if self.recipe.has(Ingredient::Shards) {
+            RequiredFiles::Shards
+        } else if self.recipe.store.is_some() && !self.recipe.is_witness(self.id()) {
+            RequiredFiles::Store
+        } else if self.recipe.has(Ingredient::Databases) {
+            RequiredFiles::Log
+        } else {
+            RequiredFiles::LogAndSnapshots
+        }
     }
 
-    /// The template has the current addresses, but a node reads it only when it starts.
-    fn members(&self) -> Vec<(NodeId, String)> {
-        let own = self.engine.context(self.index).node;
-        let others = self.recipe.initial_members().filter(|id| *id != own);
-        others.chain([own]).map(|id| (id, Network::address(self.engine.host_of(id)))).collect()
+    fn builder(&self) -> HostBuilder {
+        let (id, context) = (self.id(), self.engine.context(self.index));
+        // The template has the current addresses, but a node reads it only when it starts.
+        let members = self.recipe.initial_members().chain([id]);
+        let runtime = context.runtime.clone();
+        let disk = self.engine.machine(self.index).disk;
+        HostBuilder {
+            id,
+            members: members.map(|id| (id, Network::address(self.engine.host_of(id)))).collect(),
+            config: self.engine.config.clone(),
+            transport: Arc::new(self.engine.network.transport(self.host())),
+            runtime: if self.recipe.has(Ingredient::Panics) {
+                panics::with_build(runtime, id)
+            } else {
+                runtime
+            },
+            data: Box::new(SimulatedDirectory::monitored(disk, context, self.required_files())),
+            // The engine attaches the inbox.
+            listen: Box::new(|_| Ok(())),
+        }
     }
 
-    fn plain<S: BatchStateMachine>(&self, builder: NodeBuilder<S>) -> Result<NodeBuilder<S>, StartError> {
-        let (Start { recipe, engine, .. }, context) = (self, self.engine.context(self.index));
-        let Machine { disk, joins, .. } = engine.machine(self.index);
+    fn configure<S: BatchStateMachine>(&self, builder: NodeBuilder<S>) -> Result<NodeBuilder<S>, HostError> {
+        let recipe = &self.recipe;
         let mut builder = builder
-            .members(self.members())
             .witnesses(recipe.initial_members().filter(|id| recipe.is_witness(*id)))
             .priorities(recipe.initial_members().map(|id| (id, recipe.priority(id))))
-            .storages(context.watch(disk.open(context.node, &context.runtime)?))
-            .transport(self.transport())
-            .runtime(self.with_build(context.runtime.clone()))
-            .config(engine.config.clone())
             .observer(self.observer());
         if let Some(backup) = self.backup() {
             builder = builder.restore(backup);
         }
-        Ok(if joins { builder.join() } else { builder })
+        Ok(if self.engine.machine(self.index).joins { builder.join() } else { builder })
     }
 
-    async fn sharded(&self) -> Result<(Groups, ShardedNode<SerdeMachine<Counters>>), StartError> {
-        let (context, observer) = (self.engine.context(self.index), self.observer());
-        let Machine { disk, joins, sim_node, .. } = self.engine.machine(self.index);
-        let transport = self.transport();
-        let groups =
-            Groups::new(context.node, self.members(), transport, self.with_build(Arc::new(sim_node)))
-                .observed_by(move |group| {
-                    Some(ActionObserver {
-                        group,
-                        context: observer.context.of_group(group),
-                        size: Arc::default(),
-                        ..observer.clone()
-                    })
-                });
-        let storage = disk.open_groups(context.node, &context.runtime).expect("the disk can hold groups");
-        let builder = ShardedNode::builder(&groups, MonitoredGroups(storage, context));
-        let builder = builder.config(self.engine.config.clone()).initial_groups(DATA_GROUPS).joins(joins);
-        let builder = match self.backup() {
-            Some(backup) => builder.restore(backup),
-            None => builder.shards(SHARDS),
-        };
-        Ok((groups, builder.start().await?))
+    async fn sharded(&self) -> Result<(Host, Application), HostError> {
+        let (builder, observer) = (self.builder(), self.observer());
+        let groups = builder.groups().observed_by(move |group| {
+            let context = observer.context.of_group(group);
+            Some(ActionObserver { group, context, size: Arc::default(), ..observer.clone() })
+        });
+        let started = builder.start_shards::<Plain>(&groups, |builder| {
+            let builder = builder.initial_groups(DATA_GROUPS).joins(self.engine.machine(self.index).joins);
+            Ok(match self.backup() {
+                Some(backup) => builder.restore(backup),
+                None => builder.shards(SHARDS),
+            })
+        });
+        let (host, node) = self.note_repairs(started.await?);
+        for (outbox, concurrency, send) in self.receivers() {
+            node.deliver_outbox_concurrently(outbox, concurrency, send);
+        }
+        Ok((host, Application::Sharded(node)))
     }
 
     /// Without self-repair, the operator must remove `restore` from a node that joins.
@@ -344,27 +348,21 @@ impl Process for Server {
     }
 
     fn inbox(&self) -> Arc<dyn Inbox> {
-        self.inbox.clone()
+        self.host.inbox()
     }
 
     fn replicas(&self) -> Vec<Arc<dyn AnyNode>> {
-        match &self.application {
-            Application::Sharded(groups, _) => groups.nodes().into_values().collect(),
-            _ => vec![self.main.clone()],
-        }
+        self.host.nodes().into_values().collect()
     }
 
     async fn shutdown(&self) -> ShutdownOutcome {
-        match &self.application {
-            Application::Sharded(groups, _) => groups.shutdown().await,
-            _ => self.main.shutdown().await,
-        }
+        self.host.shutdown().await
     }
 
     async fn stopped(&self) -> Option<String> {
-        match &self.application {
-            Application::Sharded(groups, _) => first_failure(groups, &*self.clock).await,
-            _ => self.main.stopped().await,
+        match self.host.groups() {
+            Some(groups) => first_failure(groups, &*self.clock).await,
+            None => self.host.stopped().await,
         }
     }
 }
@@ -393,7 +391,7 @@ impl Server {
             Application::Plain(node) => node.write(command).await,
             Application::Stored(node) => node.increment(command).await,
             Application::Witness => Err(WriteError::Stopped),
-            Application::Sharded(_, node) => node.write(command).await,
+            Application::Sharded(node) => node.write(command).await,
         };
         self.call(write).await.unwrap_or(Err(WriteError::Unknown))
     }
@@ -405,7 +403,7 @@ impl Server {
     ) -> Result<Result<i64, KeyRefusal>, WriteError> {
         let write = async move |application| match application {
             Application::Stored(node) => node.increment_once(request, command).await,
-            Application::Sharded(_, node) => node.write_keyed(request, command).await,
+            Application::Sharded(node) => node.write_keyed(request, command).await,
             Application::Plain(_) | Application::Witness => Err(WriteError::Stopped),
         };
         self.call(write).await.unwrap_or(Err(WriteError::Unknown))
@@ -425,7 +423,7 @@ impl Server {
                 }
                 Application::Stored(node) => node.count(level, query, time).await,
                 Application::Witness => None,
-                Application::Sharded(_, node) => node.query_in(shard, level, query).await.ok(),
+                Application::Sharded(node) => node.query_in(shard, level, query).await.ok(),
             }
         };
         self.call(read).await?
@@ -440,7 +438,7 @@ impl Server {
                     main.backup(level).await.ok()?.write_to(ClusterId(1), &mut file).ok()?
                 }
                 Application::Witness => return None,
-                Application::Sharded(_, node) => {
+                Application::Sharded(node) => {
                     let mut backup = node.backup(ClusterId(1), level).await.ok()?;
                     while let Some(piece) = backup.next_piece().await.ok()? {
                         file.extend_from_slice(&piece);
@@ -453,7 +451,7 @@ impl Server {
     }
 
     pub(super) async fn change_map(&self, change: MapChange) -> Option<()> {
-        let Application::Sharded(_, node) = self.application.clone() else { return None };
+        let Application::Sharded(node) = self.application.clone() else { return None };
         self.call(async move |_| node.change(change).await).await?.ok()
     }
 }
