@@ -26,6 +26,20 @@ pub(crate) use self::{
     test_node::{Gate, TestNode},
 };
 
+/// Gives the fixture of an application the methods of its field `site`.
+macro_rules! deref_to_site {
+    ($fixture:ty, $server:ty) => {
+        impl std::ops::Deref for $fixture {
+            type Target = raft_actor_testkit::internal::site::Site<$server>;
+
+            fn deref(&self) -> &Self::Target {
+                &self.site
+            }
+        }
+    };
+}
+pub(crate) use deref_to_site;
+
 /// Runs a test in the simulator.
 pub(crate) fn simulate<T>(seed: u64, test: impl AsyncFnOnce(Arc<SimRuntime>) -> T) -> T {
     let simulator = Arc::new(SimRuntime::new(seed));

@@ -17,3 +17,7 @@ pub mod script {
 pub mod search {
     pub use crate::search::*;
 }
+
+pub mod site {
+    pub use crate::site::*;
+}

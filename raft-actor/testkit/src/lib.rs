@@ -17,6 +17,8 @@ mod script;
 mod search;
 pub mod simulation;
 pub mod simulator;
+#[allow(missing_docs, reason = "the module is no part of the stable API")]
+mod site;
 #[doc(hidden)]
 #[allow(missing_docs, reason = "the module is no part of the stable API")]
 pub mod stored;

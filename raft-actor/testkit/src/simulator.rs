@@ -15,7 +15,7 @@ use std::{
     pin::pin,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicI64, Ordering},
     },
     task::{Context, Poll, Wake, Waker},
     time::Duration,
@@ -248,12 +248,17 @@ struct Node {
     label: Arc<str>,
     crashing: AtomicBool,
     work_time: Mutex<RangeInclusive<Duration>>,
+    /// How many milliseconds the wall clock is ahead.
+    skew: AtomicI64,
 }
 
 impl SimNode {
     fn new(executor: Arc<Executor>, number: u64, label: &str) -> SimNode {
         let (crashing, work_time) = (AtomicBool::new(false), Mutex::new(WORK_TIME));
-        SimNode { shared: Arc::new(Node { executor, number, label: label.into(), crashing, work_time }) }
+        let skew = AtomicI64::new(0);
+        SimNode {
+            shared: Arc::new(Node { executor, number, label: label.into(), crashing, work_time, skew }),
+        }
     }
 
     /// Returns the label.
@@ -276,6 +281,11 @@ impl SimNode {
         };
         dropped.into_values().for_each(drop_quietly);
         self.shared.crashing.store(false, Ordering::Release);
+    }
+
+    /// Sets how far the wall clock is ahead. The monotonic clock does not change.
+    pub(crate) fn set_skew(&self, milliseconds: i64) {
+        self.shared.skew.store(milliseconds, Ordering::Relaxed);
     }
 
     /// Stops running the machine's tasks. Time and all other machines continue.
@@ -366,7 +376,8 @@ impl Runtime for SimNode {
 
     /// Every simulation begins at the start of 2026.
     fn unix_time(&self) -> Duration {
-        Duration::from_secs(1_767_225_600) + self.shared.executor.0.lock().now.since(Time(0))
+        let start = 1_767_225_600_000_u64.saturating_add_signed(self.shared.skew.load(Ordering::Relaxed));
+        Duration::from_millis(start) + self.shared.executor.0.lock().now.since(Time(0))
     }
 
     fn timer(&self) -> Box<dyn Timer> {
