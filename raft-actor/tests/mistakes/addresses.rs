@@ -2,11 +2,11 @@
 
 use raft_actor::NodeId;
 
-use super::site::{Site, plain_and_sharded};
+use super::site::{CounterSite, plain_and_sharded};
 
 const ALL: &[u64] = &[1, 2, 3];
 
-async fn assert_found(site: &Site) {
+async fn assert_found(site: &CounterSite) {
     site.assert_serve(ALL).await;
     site.sleep(2000).await;
     for (id, group) in ALL.iter().flat_map(|id| site.groups().map(|group| (*id, group))) {

@@ -8,11 +8,11 @@ use raft_actor::{
 };
 use raft_actor_testkit::memory::{MemoryLog, MemorySnapshots};
 
-use super::site::{Site, plain, plain_and_sharded, sharded};
+use super::site::{CounterSite, plain, plain_and_sharded, sharded};
 
 const ALL: &[u64] = &[1, 2, 3];
 
-async fn grow(site: &Site) {
+async fn grow(site: &CounterSite) {
     site.add(2).await;
     site.add(3).await;
     site.assert_serve(ALL).await;
@@ -77,7 +77,7 @@ fn the_wiped_first_node_of_a_grown_cluster_does_not_serve() {
         assert!(!site.write(1, 0).await);
         site.assert_refuse(&[1]).await;
         site.stop(&[1]);
-        let mut log = site.machine(1).directory(GroupId(0)).0;
+        let mut log = site.volume(1).log();
         assert!(ClusterRecovery::inspect(&mut log, None).await.is_err(), "there is nothing to recover");
         site.remove(1).await;
         site.add(1).await;
@@ -98,7 +98,7 @@ fn a_wiped_first_node_that_has_served_alone_retires_and_never_mixes_its_log() {
         site.unmount(&[1]);
         site.start(&[1]).await;
         site.sleep(3000).await;
-        assert_eq!(site.call(1, |it| it.increment(0)).await, Some(Some(1)), "there is no evidence yet");
+        assert_eq!(site.call(1, |it| it.write(0)).await, Some(Ok(1)), "there is no evidence yet");
         site.start(&[2, 3]).await;
         site.assert_refuse(&[1]).await;
         site.remove(1).await;
@@ -118,13 +118,13 @@ fn a_repaired_node_returns_although_its_log_ends_before_the_cluster_grew() {
         for (id, lost_from) in [(1, 3), (1, 1), (1, 2), (1, 4), (1, 5), (2, 5)] {
             site.stop(&[id]);
             for group in site.groups() {
-                let (mut log, snapshots) = site.machine(id).directory(group);
+                let (mut log, snapshots) = site.volume(id).replica(group);
                 let state = log.state();
                 let (hard_state, truncate_from) = (state.hard_state.fenced(), Some(LogIndex(lost_from)));
                 // A log that has lost its start has also lost the record of its compaction.
                 if state.purged().index >= LogIndex(lost_from) {
                     log = MemoryLog::new().with_incarnation(state.incarnation);
-                    site.machine(id).volume.lock().unwrap().insert(group, (log.clone(), snapshots));
+                    site.volume(id).insert(group, log.clone(), snapshots);
                 }
                 log.write(&[LogWrite { hard_state, truncate_from, ..LogWrite::default() }]).await.unwrap();
             }
@@ -145,7 +145,7 @@ fn a_repaired_node_whose_log_ends_before_its_first_command_is_not_mistaken_for_a
     plain(ALL, async |site| {
         site.sleep(1000).await;
         site.stop(ALL);
-        let mut log = site.machine(1).directory(GroupId(0)).0;
+        let mut log = site.volume(1).log();
         let (hard_state, truncate_from) = (log.state().hard_state.fenced(), Some(LogIndex(3)));
         log.write(&[LogWrite { hard_state, truncate_from, ..LogWrite::default() }]).await.unwrap();
         site.start(&[1]).await;
@@ -161,12 +161,12 @@ fn a_restored_node_whose_log_a_repair_has_emptied_starts_with_its_usual_settings
         site.start(ALL).await;
         site.assert_serve(ALL).await;
         site.stop(&[3]);
-        let state = site.machine(3).directory(GroupId(0)).0.state();
+        let state = site.volume(3).log().state();
         let mut log = MemoryLog::new().with_incarnation(state.incarnation);
         log.write(&[LogWrite { hard_state: state.hard_state.fenced(), ..LogWrite::default() }])
             .await
             .unwrap();
-        site.machine(3).volume.lock().unwrap().insert(GroupId(0), (log, MemorySnapshots::new()));
+        site.volume(3).insert(GroupId(0), log, MemorySnapshots::new());
         site.start(&[3]).await;
         site.assert_serve(ALL).await;
     });
@@ -259,7 +259,7 @@ fn a_restored_cluster_ignores_an_old_node_and_is_not_restored_twice() {
 fn a_recovered_cluster_ignores_the_old_quorum_and_stops_an_empty_one() {
     plain(ALL, async |site| {
         site.stop(&[1]);
-        let (mut log, snapshots) = site.machine(1).directory(GroupId(0));
+        let (mut log, snapshots) = site.volume(1).replica(GroupId(0));
         let survivor = ClusterRecovery::inspect(&mut log, Some(&snapshots)).await.unwrap();
         survivor.with_unix_time(site.runtime.unix_time()).force_new_cluster(NodeId(1)).await.unwrap();
         site.start(&[1]).await;

@@ -4,23 +4,21 @@ use std::path::PathBuf;
 
 use futures_util::future::join;
 use raft_actor::{GroupId, Membership, NodeId, Status, node::AnyNode, runtime::Runtime};
+use raft_actor_testkit::internal::site::Process;
 use raft_actor_testkit::seeds;
 
-use super::{
-    machine::Process,
-    site::{Site, plain, plain_and_sharded},
-};
+use super::site::{CounterSite, plain, plain_and_sharded};
 use crate::support::simulate;
 
 const ALL: [u64; 3] = [1, 2, 3];
 const MAIN: GroupId = GroupId(0);
 
-impl Site {
+impl CounterSite {
     /// Replaces the cluster with empty nodes that have the recommended settings.
     async fn wait_for_init(&self, nodes: &[u64]) {
         self.reset(nodes, nodes, None);
         for mut machine in nodes.iter().map(|id| self.machine(*id)) {
-            (machine.join, machine.self_repair, machine.asks_to_join) = (true, true, true);
+            (machine.join, machine.config.self_repair, machine.asks_to_join) = (true, true, true);
         }
         self.start(nodes).await;
     }
@@ -59,7 +57,7 @@ fn a_repetition_finishes_a_creation_that_crashes_have_interrupted() {
         println!("seed {seed}");
         simulate(seed, async |simulator| {
             let nodes = Vec::from_iter(1..=[3, 3, 1, 5][seed as usize / 4 % 4]);
-            let site = Site::serving(&simulator, seed % 2 == 1, &nodes).await;
+            let site = CounterSite::serving(&simulator, seed % 2 == 1, &nodes).await;
             let backup = if seed / 2 % 2 == 0 { Some(site.back_up(1).await) } else { None };
             backup.is_none().then(|| site.acknowledged.take());
             let old: Status = site.status(1, MAIN).await.unwrap();

@@ -1,8 +1,12 @@
 //! Two processes have one node id. The recorded disk keeps its connections and its address.
 
-use raft_actor::{GroupId, MembershipChange, NodeId};
+use std::{rc::Rc, sync::Arc};
 
-use super::site::{Site, plain_and_sharded};
+use raft_actor::{
+    GroupId, MembershipChange, NodeId, internal::host::HostBuilder, message::Envelope, transport::Inbox,
+};
+
+use super::site::{CounterSite, plain_and_sharded};
 
 const ALL: [u64; 3] = [1, 2, 3];
 const ID: NodeId = NodeId(3);
@@ -10,7 +14,7 @@ const ID: NodeId = NodeId(3);
 const SECOND: u64 = 7;
 const THIRD: u64 = 8;
 
-async fn start_empty(site: &Site, machine: u64, join: bool) {
+async fn start_empty(site: &CounterSite, machine: u64, join: bool) {
     site.machine(machine).id = ID;
     site.reset(&[machine], &[1, 2, machine], None);
     site.machine(machine).join = join;
@@ -18,7 +22,7 @@ async fn start_empty(site: &Site, machine: u64, join: bool) {
 }
 
 /// Replaces machine 3 while it is cut off, and keeps it running.
-async fn replace(site: &Site, self_repair: bool) {
+async fn replace(site: &CounterSite, self_repair: bool) {
     if self_repair {
         site.let_nodes_ask().await;
     }
@@ -35,7 +39,7 @@ async fn replace(site: &Site, self_repair: bool) {
     }
 }
 
-async fn assert_member(site: &Site, machine: u64) {
+async fn assert_member(site: &CounterSite, machine: u64) {
     let health = site.health_of(&[1, 2, machine]).await;
     assert!(health.is_healthy() && health.can_lose_a_node(), "{}", site.describe().await);
     for group in site.groups() {
@@ -50,7 +54,7 @@ async fn assert_member(site: &Site, machine: u64) {
 }
 
 /// Restarts the member, for longer than a repair waits, and some of its peers in the meantime.
-async fn assert_stays_member(site: &Site, machine: u64, restarted: &[u64]) {
+async fn assert_stays_member(site: &CounterSite, machine: u64, restarted: &[u64]) {
     site.stop(&[machine]);
     site.start(restarted).await;
     site.sleep(10_000).await;
@@ -59,11 +63,27 @@ async fn assert_stays_member(site: &Site, machine: u64, restarted: &[u64]) {
     assert_member(site, machine).await;
 }
 
+/// An inbox that does not report its disk, like that of an older release.
+struct Unreported(Arc<dyn Inbox>);
+
+impl Inbox for Unreported {
+    fn deliver(&self, batch: Vec<Envelope>) {
+        self.0.deliver(batch);
+    }
+}
+
+fn hide_disk(host: HostBuilder) -> HostBuilder {
+    let listen = host.listen;
+    HostBuilder { listen: Box::new(|inbox| listen(Arc::new(Unreported(inbox)))), ..host }
+}
+
 #[test]
 fn a_replaced_machine_does_not_displace_its_successor() {
     for (self_repair, reports_disk) in [(true, true), (false, true), (true, false)] {
         plain_and_sharded(&ALL, async |site| {
-            site.machine(3).reports_disk = reports_disk;
+            if !reports_disk {
+                site.machine(3).adapt = Some(Rc::new(hide_disk));
+            }
             replace(&site, self_repair).await;
             site.sleep(35_000).await;
             site.move_leader_to(1).await;

@@ -8,19 +8,17 @@ use raft_actor::{
     membership::{ChangeError, MembershipError},
     node::recovery::ClusterRecovery,
 };
+use raft_actor_testkit::internal::site::Site;
 
-use super::{
-    machine::Process,
-    site::{MACHINES, Site, plain, plain_and_sharded, sharded},
-};
+use super::site::{CounterSite, plain, plain_and_sharded, sharded};
 
 const ALL: [u64; 3] = [1, 2, 3];
 const MAIN: GroupId = GroupId(0);
 
-impl Site {
+impl CounterSite {
     /// With the default timeout, no silence in these tests replaces a node.
     async fn start_spares(&self, spares: &[u64]) {
-        (1..=MACHINES).for_each(|id| self.machine(id).voter_timeout = Duration::from_secs(600));
+        self.configure(|config| config.voter_timeout = Duration::from_secs(600));
         self.want_voters(3).await;
         for id in spares {
             self.ask_to_join(*id, 1).await.unwrap();
@@ -29,13 +27,8 @@ impl Site {
 
     /// Stops a node cleanly, and returns how long that has taken.
     async fn shut_down(&self, id: u64) -> Duration {
-        let (began, process) = (self.runtime.now(), self.call(id, async |it| it).await.unwrap());
-        let outcome = match process {
-            Process::Plain(node) => node.shutdown().await,
-            Process::Sharded(groups, _) => groups.shutdown().await,
-        };
-        assert_eq!(outcome, ShutdownOutcome::Clean);
-        self.stop(&[id]);
+        let began = self.runtime.now();
+        assert_eq!(Site::stop(self, id).await, ShutdownOutcome::Clean);
         self.runtime.now().since(began)
     }
 
@@ -92,7 +85,7 @@ fn a_rolling_restart_ends_with_the_same_voters_and_copies_no_shards() {
             }
             site.sleep(2000).await;
             assert_eq!(site.voters().await, ALL);
-            assert_eq!(site.machine(4).volume.lock().unwrap().len(), 1);
+            assert_eq!(site.volume(4).groups().len(), 1);
         });
     }
 }
@@ -189,7 +182,7 @@ fn a_spare_that_has_just_frozen_gets_no_vote() {
         site.machine(1).join = true;
         site.want_voters(1).await;
         site.ask_to_join(2, 1).await.unwrap();
-        site.machine(2).tasks.pause();
+        site.tasks(2).pause();
         site.sleep(100).await;
         site.shut_down(1).await;
         site.stop(&[2]);
@@ -389,7 +382,7 @@ fn a_data_group_keeps_its_size_in_a_recovery_and_the_main_group_does_not() {
         site.stop(&ALL);
         // An operator may repeat the command.
         for group in site.groups().chain(site.groups()) {
-            let (mut log, snapshots) = site.machine(1).directory(group);
+            let (mut log, snapshots) = site.volume(1).replica(group);
             let survivor = ClusterRecovery::inspect(&mut log, Some(&snapshots)).await.unwrap();
             survivor.with_unix_time(site.runtime.unix_time()).force_new_cluster(NodeId(1)).await.unwrap();
         }

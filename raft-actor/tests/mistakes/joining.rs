@@ -3,18 +3,16 @@
 use std::time::Duration;
 
 use raft_actor::{GroupId, NodeId, internal::host::Admission};
+use raft_actor_testkit::internal::site::Process;
 
-use super::{
-    machine::Process,
-    site::{MACHINES, Site, plain, plain_and_sharded},
-};
+use super::site::{CounterSite, plain, plain_and_sharded};
 
 const ALL: [u64; 3] = [1, 2, 3];
 const MAIN: GroupId = GroupId(0);
 
-impl Site {
+impl CounterSite {
     pub(super) async fn let_nodes_ask(&self) {
-        (1..=MACHINES).for_each(|id| self.machine(id).asks_to_join = true);
+        self.change_machines(|machine| machine.asks_to_join = true);
         self.turn_self_repair_on().await;
     }
 }
@@ -96,7 +94,7 @@ fn a_wiped_founder_with_the_start_of_the_log_accepts_its_leader_and_never_leads_
             site.machine(1).join = true;
             site.network.delay(Duration::from_millis(10)..=Duration::from_millis(10));
             site.start(&[1]).await;
-            let log = site.machine(1).directory(MAIN).0;
+            let log = site.volume(1).log();
             while log.state().last().index.0 == 0 {
                 site.sleep(1).await;
             }

@@ -2,11 +2,11 @@
 
 mod addresses;
 mod bootstrap;
+mod counters;
 mod creation;
 mod duplicates;
 mod handover;
 mod joining;
-mod machine;
 mod moves;
 mod random;
 mod self_repair;

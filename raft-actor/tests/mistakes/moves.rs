@@ -2,11 +2,11 @@
 
 use raft_actor::{GroupId, MembershipChange, NodeId, membership::MembershipError};
 
-use super::site::{Site, plain_and_sharded};
+use super::site::{CounterSite, plain_and_sharded};
 
 const ALL: [u64; 3] = [1, 2, 3];
 
-async fn assert_logged(site: &Site, id: u64, address: &str) {
+async fn assert_logged(site: &CounterSite, id: u64, address: &str) {
     for group in site.groups() {
         assert_eq!(site.members(1, group).await.address(NodeId(id)), Some(address), "group {group}");
     }

@@ -12,12 +12,10 @@ use std::{
 
 use futures_util::future::{join, join_all};
 use raft_actor::{GroupId, NodeId, runtime::Runtime};
+use raft_actor_testkit::internal::site::MACHINES;
 use raft_actor_testkit::seeds;
 
-use super::{
-    machine::COUNTERS,
-    site::{MACHINES, Site},
-};
+use super::{counters::COUNTERS, site::CounterSite};
 use crate::{
     replay::{assert_replays, hash_of},
     support::simulate,
@@ -28,7 +26,7 @@ const MISTAKES: u32 = 6;
 type Counts = BTreeMap<&'static str, u64>;
 
 struct Run {
-    site: Site,
+    site: CounterSite,
     members: RefCell<Vec<u64>>,
     is_over: Cell<bool>,
     /// A restore loses the writes after its backup, so the clients wait.
@@ -229,7 +227,7 @@ fn run(seed: u64, is_sharded: bool) -> (u64, Counts) {
     println!("seed {seed}");
     simulate(seed, async |simulator| {
         let members = Vec::from_iter(1..=[1, 3, 3, 5][seed as usize % 4]);
-        let site = Site::serving(&simulator, is_sharded, &members).await;
+        let site = CounterSite::serving(&simulator, is_sharded, &members).await;
         let (is_over, is_backing_up, counts) = Default::default();
         let run = Run { site, members: members.into(), is_over, is_backing_up, counts };
         join(run.operate(), join_all((1..=MACHINES).map(|id| run.write_to(id)))).await;

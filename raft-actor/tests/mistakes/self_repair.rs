@@ -3,16 +3,13 @@
 use futures_util::FutureExt;
 use raft_actor::{GroupId, Membership, MembershipChange, NodeId, events::EventKind};
 
-use super::{
-    machine::Process,
-    site::{MACHINES, Site, plain, plain_and_sharded, sharded},
-};
+use super::site::{CounterSite, plain, plain_and_sharded, sharded};
 
 const ALL: [u64; 3] = [1, 2, 3];
 
-impl Site {
+impl CounterSite {
     pub(super) async fn turn_self_repair_on(&self) {
-        (1..=MACHINES).for_each(|id| self.machine(id).self_repair = true);
+        self.configure(|config| config.self_repair = true);
         self.start(&self.running()).await;
         self.await_health().await;
     }
@@ -100,7 +97,7 @@ fn the_cluster_is_unhealthy_until_the_node_votes_again() {
         site.start(&[lost]).await;
         let mut events = site.call(leader, async |it| it.replicas()[&GroupId(0)].events(1000)).await.unwrap();
         site.sleep(1000).await;
-        assert_eq!(site.call(lost, Process::read_locally).await.flatten(), None);
+        assert_eq!(site.read_locally(lost).await, None);
         while !matches!(events.next().await.unwrap().change, EventKind::SelfRepair { .. }) {}
         // The repair continues after a restart of all nodes, because it follows from the log.
         site.stop(&[lost]);
@@ -110,7 +107,7 @@ fn the_cluster_is_unhealthy_until_the_node_votes_again() {
         assert!(!site.health().await.is_healthy());
         // The same holds under a leader without the setting.
         let (leader, other) = (site.leader().await, 6 - lost - site.leader().await);
-        site.machine(other).self_repair = false;
+        site.machine(other).config.self_repair = false;
         site.start(&[other]).await;
         while site.health().await.groups[&GroupId(0)].leader != Some(NodeId(other)) {
             site.call(leader, async move |it| it.replicas()[&GroupId(0)].transfer_leadership(None).await)
@@ -118,7 +115,7 @@ fn the_cluster_is_unhealthy_until_the_node_votes_again() {
             site.sleep(1000).await;
         }
         assert!(site.health().await.is_writable() && !site.health().await.is_healthy());
-        site.machine(other).self_repair = true;
+        site.machine(other).config.self_repair = true;
         site.start(&[other]).await;
         site.start(&[lost]).await;
         site.await_health().await;
@@ -147,10 +144,10 @@ fn a_node_without_join_can_restart_at_any_moment_of_its_repair() {
     for step in [3, 7, 20] {
         plain(&[1], async |site| {
             for id in [2, 3] {
-                site.machine(id).append_entries_max = 1;
+                site.machine(id).config.append_entries_max = 1;
                 site.add(id).await;
             }
-            site.machine(1).append_entries_max = 1;
+            site.machine(1).config.append_entries_max = 1;
             site.turn_self_repair_on().await;
             site.reset(&[2], &ALL, None);
             site.start(&[2]).await;
@@ -214,7 +211,7 @@ fn nothing_heals_without_a_quorum_of_the_other_voters() {
 }
 
 /// Nodes 4 and 5 are a minority of group 0, but group 1 needs them.
-async fn shrink_group_1(site: &Site, removed: &[u64]) {
+async fn shrink_group_1(site: &CounterSite, removed: &[u64]) {
     let size = 5 - removed.len() as u64;
     let has_size = |members: &Membership| serde_json::json!(members)["plan"]["size"] == size;
     site.change(GroupId(1), MembershipChange::want_voters(size), has_size).await;
@@ -231,10 +228,10 @@ fn volumes_that_a_data_group_needs_may_return_late() {
         sharded(&[1, 2, 3, 4, 5], async |site| {
             shrink_group_1(&site, removed).await;
             let mut volumes = site.unmount(&[4, 5]);
-            site.machine(4).self_repair = false;
+            site.machine(4).config.self_repair = false;
             site.start(&[4, 5]).await;
             site.sleep(60_000).await;
-            site.machine(4).self_repair = true;
+            site.machine(4).config.self_repair = true;
             assert!(!site.health().await.is_healthy() && site.write(1, 1).await);
             // With three voters, one volume restores the quorum, and the other node heals.
             volumes.retain(|node, _| *node == 4 || removed == ALL);
@@ -355,6 +352,6 @@ fn a_removed_node_does_not_come_back() {
         site.start(&[4]).await;
         site.sleep(30_000).await;
         assert_eq!(site.members(1, GroupId(0)).await.nodes().count(), 3);
-        assert_eq!(site.call(4, Process::read_locally).await.flatten(), None);
+        assert_eq!(site.read_locally(4).await, None);
     });
 }

@@ -1,93 +1,74 @@
 //! All machines, and what an operator can do with them. Every write checks that there is only one cluster.
 
 use std::{
-    cell::{RefCell, RefMut},
+    cell::RefCell,
     collections::{BTreeMap, BTreeSet},
-    fs::File,
-    io::Write,
+    fs,
     path::PathBuf,
-    sync::Arc,
     time::Duration,
 };
 
 use futures_util::future::join_all;
 use raft_actor::{
-    Consistency, GroupId, Membership, MembershipChange, NodeId, Role, Status,
-    runtime::{Affinity, Runtime, SharedRuntime, sleep, timeout},
+    Config, Consistency, GroupId, Membership, MembershipChange, NodeId, Role, Status,
+    runtime::{Affinity, Runtime, timeout},
     status::Health,
-    types::ClusterId,
 };
-use raft_actor_testkit::{Network, SimRuntime};
+use raft_actor_testkit::{
+    SimRuntime,
+    internal::site::{MACHINES, Process, Replicas, Site, Volume},
+};
 use tokio::sync::oneshot;
 
-use super::machine::{COUNTERS, Listeners, Machine, Process, Volume};
-use crate::support::simulate;
+use super::counters::{COUNTERS, Counters};
+use crate::support::{deref_to_site, simulate};
 
-pub(super) const MACHINES: u64 = 11;
-
-pub(super) struct Site {
+pub(super) struct CounterSite {
+    site: Site<Process<Counters>>,
     pub(super) is_sharded: bool,
-    pub(super) runtime: SharedRuntime,
-    pub(super) network: Network,
-    listeners: Listeners,
-    machines: RefCell<BTreeMap<u64, Machine>>,
     /// The values of each counter that writes have returned.
     pub(super) acknowledged: RefCell<[BTreeSet<u64>; COUNTERS as usize]>,
     backups: tempfile::TempDir,
 }
 
-pub(super) fn plain(initial: &[u64], test: impl AsyncFn(Site)) {
+deref_to_site!(CounterSite, Process<Counters>);
+
+pub(super) fn plain(initial: &[u64], test: impl AsyncFn(CounterSite)) {
     for seed in 0..3 {
-        simulate(seed, async |simulator| test(Site::serving(&simulator, false, initial).await).await);
+        simulate(seed, async |simulator| test(CounterSite::serving(&simulator, false, initial).await).await);
     }
 }
 
-pub(super) fn sharded(initial: &[u64], test: impl AsyncFn(Site)) {
-    simulate(0, async |simulator| test(Site::serving(&simulator, true, initial).await).await);
+pub(super) fn sharded(initial: &[u64], test: impl AsyncFn(CounterSite)) {
+    simulate(0, async |simulator| test(CounterSite::serving(&simulator, true, initial).await).await);
 }
 
-pub(super) fn plain_and_sharded(initial: &[u64], test: impl AsyncFn(Site)) {
+pub(super) fn plain_and_sharded(initial: &[u64], test: impl AsyncFn(CounterSite)) {
     plain(initial, &test);
     sharded(initial, &test);
 }
 
-impl Site {
+impl CounterSite {
     /// Starts a cluster, and writes to it.
-    pub(super) async fn serving(simulator: &SimRuntime, is_sharded: bool, initial: &[u64]) -> Site {
-        let runtime: SharedRuntime = Arc::new(simulator.node("clients and network"));
-        let (network, listeners) = (Network::new(runtime.clone(), simulator.seed()), Listeners::default());
-        let machine = |id| Machine {
-            number: id,
-            id: NodeId(id),
-            tasks: simulator.node(&format!("machine {id}")),
-            network: network.clone(),
-            listeners: listeners.clone(),
-            volume: Arc::default(),
-            unusable: Arc::default(),
-            address: format!("host{id}"),
-            members: BTreeMap::new(),
-            blocked: Vec::new(),
-            join: false,
-            asks_to_join: false,
-            reports_disk: true,
-            self_repair: false,
-            voters: 0,
-            voter_timeout: Duration::from_secs(20),
-            append_entries_max: raft_actor::Config::default().append_entries_max,
-            restore: None,
-        };
-        let machines = RefCell::new((1..=MACHINES).map(|id| (id, machine(id))).collect());
-        let (acknowledged, backups) = (RefCell::default(), tempfile::tempdir().unwrap());
-        let site = Site { is_sharded, runtime, network, listeners, machines, acknowledged, backups };
+    pub(super) async fn serving(simulator: &SimRuntime, is_sharded: bool, initial: &[u64]) -> CounterSite {
+        let mut config = Config::default();
+        (config.snapshot_entries, config.trailing_entries) = (60, 20);
+        (config.voters, config.voter_timeout) = (0, Duration::from_secs(20));
+        config.self_repair = false;
+        let site = Site::new(simulator, MACHINES, config);
+        site.change_machines(|machine| {
+            machine.volume = Volume::with_incarnations(site.runtime.clone());
+            machine.address = format!("host{}", machine.id);
+            machine.members.clear();
+            machine.checks_peers = true;
+        });
+        let backups = tempfile::tempdir().unwrap();
+        let site = CounterSite { site, is_sharded, acknowledged: RefCell::default(), backups };
         site.list(initial, initial);
         site.start(initial).await;
         site.assert_serve(initial).await;
         site.sleep(1000).await;
         site
-    }
-
-    pub(super) fn machine(&self, id: u64) -> RefMut<'_, Machine> {
-        RefMut::map(self.machines.borrow_mut(), |machines| machines.get_mut(&id).unwrap())
     }
 
     pub(super) fn address(&self, id: u64) -> String {
@@ -111,44 +92,41 @@ impl Site {
 
     pub(super) async fn start(&self, nodes: &[u64]) {
         self.stop(nodes);
-        join_all(nodes.iter().map(|id| self.machine(*id).clone().start(self.is_sharded))).await;
+        let shards = self.is_sharded.then_some(COUNTERS.into());
+        join_all(nodes.iter().map(async |id| self.start_process(*id, shards).await.unwrap())).await;
     }
 
     pub(super) fn stop(&self, nodes: &[u64]) {
-        for id in nodes {
-            self.network.detach(NodeId(*id));
-            self.machine(*id).tasks.crash();
-            self.listeners.lock().unwrap().remove(id);
-        }
-    }
-
-    pub(super) fn running(&self) -> Vec<u64> {
-        self.listeners.lock().unwrap().keys().copied().collect()
+        nodes.iter().for_each(|id| self.crash(*id));
     }
 
     /// Stops nodes, and leaves them with empty directories. Returns their volumes.
-    pub(super) fn unmount(&self, nodes: &[u64]) -> BTreeMap<u64, Volume> {
+    pub(super) fn unmount(&self, nodes: &[u64]) -> BTreeMap<u64, Replicas> {
         self.stop(nodes);
-        nodes.iter().map(|id| (*id, std::mem::take(&mut *self.machine(*id).volume.lock().unwrap()))).collect()
+        nodes.iter().map(|id| (*id, self.volume(*id).replace(Replicas::new()))).collect()
     }
 
     /// Restarts nodes with these volumes.
-    pub(super) async fn mount(&self, volumes: BTreeMap<u64, Volume>) {
+    pub(super) async fn mount(&self, volumes: BTreeMap<u64, Replicas>) {
         let nodes = Vec::from_iter(volumes.keys().copied());
         self.stop(&nodes);
-        volumes.into_iter().for_each(|(id, volume)| *self.machine(id).volume.lock().unwrap() = volume);
+        volumes.into_iter().for_each(|(id, replicas)| drop(self.volume(id).replace(replicas)));
         self.start(&nodes).await;
     }
 
     /// Runs a call in the process of a node. Returns `None` if the process is down, crashes or is slow.
-    pub(super) async fn call<F>(&self, id: u64, call: impl FnOnce(Process) -> F) -> Option<F::Output>
+    pub(super) async fn call<F>(
+        &self,
+        id: u64,
+        call: impl FnOnce(Process<Counters>) -> F,
+    ) -> Option<F::Output>
     where
         F: Future<Output: Send> + Send + 'static,
     {
-        let call = call(self.listeners.lock().unwrap().get(&id)?.1.clone());
+        let call = call(self.servers().remove(&id)?);
         let (reply, result) = oneshot::channel();
         let task = Box::pin(async move { drop(reply.send(call.await)) });
-        self.machine(id).tasks.spawn("call", Affinity::Any, task);
+        self.tasks(id).spawn("call", Affinity::Any, task);
         timeout(&self.runtime, Duration::from_secs(2), result).await?.ok()
     }
 
@@ -163,7 +141,7 @@ impl Site {
     /// Returns whether a node acknowledges a write. A second cluster, or a lost write, would repeat a value.
     pub(super) async fn write(&self, id: u64, counter: u8) -> bool {
         let before = self.acknowledged.borrow()[counter as usize].last().copied();
-        let Some(Some(value)) = self.call(id, |process| process.increment(counter)).await else {
+        let Some(Ok(value)) = self.call(id, |process| process.write(counter)).await else {
             return false;
         };
         let is_new = self.acknowledged.borrow_mut()[counter as usize].insert(value);
@@ -172,6 +150,10 @@ impl Site {
             "a second cluster: node {id} counts {value} after {before:?}"
         );
         true
+    }
+
+    pub(super) async fn read_locally(&self, id: u64) -> Option<u64> {
+        self.call(id, |process| process.query(Consistency::Local, 0)).await?.ok()
     }
 
     /// Waits until each of these nodes has acknowledged a write to every group.
@@ -213,10 +195,7 @@ impl Site {
     }
 
     pub(super) async fn health_of(&self, machines: &[u64]) -> Health {
-        let evidence = async |process| match process {
-            Process::Plain(node) => node.status().await.into(),
-            Process::Sharded(groups, _) => groups.evidence().await,
-        };
+        let evidence = async |process: Process<Counters>| process.host().evidence().await;
         let ask = async |id| self.call(id, evidence).await.map(|evidence| (self.machine(id).id, evidence));
         let nodes = join_all(machines.iter().copied().map(ask)).await.into_iter().flatten().collect();
         Health::of(&nodes)
@@ -227,11 +206,7 @@ impl Site {
         self.sleep(4000).await;
         for id in nodes {
             assert!(!self.write(*id, 0).await, "node {id} accepts a write");
-            assert_eq!(
-                self.call(*id, Process::read_locally).await.flatten(),
-                None,
-                "node {id} serves a read"
-            );
+            assert_eq!(self.read_locally(*id).await, None, "node {id} serves a read");
             let refusal = self.refusal(*id).await;
             assert!(refusal.contains("already exists") && refusal.contains("member add"), "{id}: {refusal}");
         }
@@ -308,19 +283,7 @@ impl Site {
 
     pub(super) async fn back_up(&self, id: u64) -> PathBuf {
         let path = self.backups.path().join(self.runtime.now().0.to_string());
-        let mut file = File::create(&path).unwrap();
-        match self.call(id, async |it| it).await.unwrap() {
-            Process::Plain(node) => {
-                let backup = node.backup(Consistency::Linearizable).await.unwrap();
-                backup.write_to(ClusterId(1), &mut file).unwrap();
-            }
-            Process::Sharded(_, node) => {
-                let mut backup = node.backup(ClusterId(1), Consistency::Linearizable).await.unwrap();
-                while let Some(piece) = backup.next_piece().await.unwrap() {
-                    file.write_all(&piece).unwrap();
-                }
-            }
-        }
+        fs::write(&path, self.server(id).backup().await).unwrap();
         path
     }
 
@@ -331,17 +294,5 @@ impl Site {
         for mut machine in nodes.iter().map(|id| self.machine(*id)) {
             (machine.join, machine.restore) = (false, restore.cloned());
         }
-    }
-
-    pub(super) async fn sleep(&self, milliseconds: u64) {
-        sleep(&self.runtime, Duration::from_millis(milliseconds)).await;
-    }
-}
-
-impl Drop for Site {
-    /// The processes and the listeners refer to each other.
-    fn drop(&mut self) {
-        let listeners = std::mem::take(&mut *self.listeners.lock().unwrap());
-        listeners.keys().for_each(|id| self.network.detach(NodeId(*id)));
     }
 }

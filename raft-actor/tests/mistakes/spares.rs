@@ -8,15 +8,19 @@ use raft_actor::{
     events::EventKind,
     membership::{ChangeError, MembershipError},
 };
+use raft_actor_testkit::internal::site::Process;
 
-use super::site::{MACHINES, Site, plain, plain_and_sharded};
+use super::{
+    counters::Counters,
+    site::{CounterSite, plain, plain_and_sharded},
+};
 
 const ALL: [u64; 3] = [1, 2, 3];
 const MAIN: GroupId = GroupId(0);
 
-impl Site {
+impl CounterSite {
     pub(super) async fn want_voters(&self, voters: u64) {
-        (1..=MACHINES).for_each(|id| self.machine(id).voters = voters);
+        self.configure(|config| config.voters = voters);
         self.turn_self_repair_on().await;
     }
 
@@ -39,7 +43,7 @@ impl Site {
 
     pub(super) async fn move_leader_to(&self, id: u64) {
         while self.leader().await != id {
-            let transfer = async move |it: super::machine::Process| {
+            let transfer = async move |it: Process<Counters>| {
                 it.replicas()[&MAIN].transfer_leadership(Some(NodeId(id))).await
             };
             self.call(self.leader().await, transfer).await;
@@ -144,7 +148,7 @@ fn a_cluster_grows_by_two_voters_and_never_beside_a_silent_one() {
     plain(&[1], async |site| {
         site.machine(1).join = true;
         site.want_voters(1).await;
-        (1..=MACHINES).for_each(|id| site.machine(id).voters = 5);
+        site.configure(|config| config.voters = 5);
         site.start(&[1]).await;
         site.assert_serve(&[1]).await;
         site.ask_to_join(2, 1).await.unwrap();
@@ -166,7 +170,7 @@ fn a_cluster_grows_by_two_voters_and_never_beside_a_silent_one() {
 #[test]
 fn a_voter_in_repair_keeps_its_place_unless_it_dies() {
     plain(&ALL, async |site| {
-        (1..=4).for_each(|id| site.machine(id).voter_timeout = Duration::from_secs(2));
+        (1..=4).for_each(|id| site.machine(id).config.voter_timeout = Duration::from_secs(2));
         site.want_voters(3).await;
         site.move_leader_to(1).await;
         site.ask_to_join(4, 1).await.unwrap();
@@ -241,7 +245,7 @@ fn a_second_cluster_admits_nobody_and_so_still_yields() {
 #[test]
 fn a_spare_replaces_an_empty_voter_that_keeps_crashing_before_its_repair() {
     plain(&ALL, async |site| {
-        (1..=4).for_each(|id| site.machine(id).voter_timeout = Duration::from_secs(10));
+        (1..=4).for_each(|id| site.machine(id).config.voter_timeout = Duration::from_secs(10));
         site.want_voters(3).await;
         site.move_leader_to(1).await;
         site.ask_to_join(4, 1).await.unwrap();

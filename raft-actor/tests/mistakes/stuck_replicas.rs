@@ -5,14 +5,14 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use raft_actor::{GroupId, MembershipChange, NodeId, events::EventKind};
 
-use super::site::{Site, plain_and_sharded, sharded};
+use super::site::{CounterSite, plain_and_sharded, sharded};
 
 const ALL: [u64; 3] = [1, 2, 3];
 const MAIN: GroupId = GroupId(0);
 
-impl Site {
+impl CounterSite {
     async fn restart_without(&self, id: u64, groups: &[u32]) {
-        *self.machine(id).unusable.lock().unwrap() = groups.iter().copied().map(GroupId).collect();
+        self.volume(id).set_unusable(groups);
         self.start(&[id]).await;
     }
 
@@ -65,7 +65,7 @@ fn a_node_that_fails_only_in_a_data_group_gets_a_successor() {
 fn a_stuck_successor_keeps_its_task_until_another_node_can_take_it() {
     sharded(&ALL, async |site| {
         site.want_voters(3).await;
-        site.machine(4).unusable.lock().unwrap().extend([GroupId(1), GroupId(2)]);
+        site.volume(4).set_unusable(&[1, 2]);
         site.ask_to_join(4, 1).await.unwrap();
         site.restart_without(3, &[1, 2]).await;
         site.sleep(60_000).await;
@@ -102,7 +102,7 @@ fn an_unfit_node_is_the_last_choice_until_the_operator_sets_its_priority() {
         site.ask_to_join(5, 1).await.unwrap();
         site.restart_without(3, &[1]).await;
         site.await_data_on([1, 2, 4]).await;
-        site.machine(3).unusable.lock().unwrap().clear();
+        site.volume(3).set_unusable(&[]);
         site.stop(&[4]);
         site.await_data_on([1, 2, 5]).await;
         site.stop(&[5]);
@@ -138,7 +138,7 @@ fn a_replica_that_has_recovered_keeps_its_data_when_a_spare_arrives() {
         site.want_voters(3).await;
         site.restart_without(3, &[1]).await;
         site.sleep(60_000).await;
-        site.machine(3).unusable.lock().unwrap().clear();
+        site.volume(3).set_unusable(&[]);
         site.sleep(10_000).await;
         site.ask_to_join(4, 1).await.unwrap();
         site.sleep(30_000).await;
@@ -166,11 +166,11 @@ fn the_replica_that_recovers_last_from_a_common_fault_keeps_its_place() {
         site.sleep(1000).await;
         let followers = ALL.into_iter().filter(|id| NodeId(*id) != leader);
         for (id, time) in followers.zip([50, 60].map(Duration::from_secs)) {
-            site.machine(id).tasks.set_work_time(time..=time);
+            site.tasks(id).set_work_time(time..=time);
         }
         assert!(site.write(leader.0, 0).await && site.write(leader.0, 1).await);
         site.sleep(1000).await;
-        ALL.iter().for_each(|id| site.machine(*id).tasks.set_work_time(Duration::ZERO..=Duration::ZERO));
+        ALL.iter().for_each(|id| site.tasks(*id).set_work_time(Duration::ZERO..=Duration::ZERO));
         site.sleep(40_000).await;
         assert!(!site.health().await.is_healthy());
         site.sleep(60_000).await;
