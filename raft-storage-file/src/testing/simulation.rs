@@ -42,6 +42,7 @@ const NEVER: u64 = u64::MAX / 2;
 pub struct SimulatedStorage {
     /// The maximum duration of a flush. With zero, flushes take no time.
     flush_max: Duration,
+    segment_bytes: u64,
     /// A power failure replaces this disk.
     disk: Mutex<SimulatedDisk>,
 }
@@ -51,7 +52,14 @@ impl SimulatedStorage {
     pub fn new(seed: u64) -> SimulatedStorage {
         let flush_max = Duration::from_micros([0, 0, 500, 8_000][seed as usize % 4]);
         let disk = SimulatedDisk::new();
-        SimulatedStorage { flush_max, disk: Mutex::new(disk) }
+        SimulatedStorage { flush_max, segment_bytes: SEGMENT_BYTES, disk: Mutex::new(disk) }
+    }
+
+    /// Uses a disk whose files the caller can damage, with flushes that take no time. This is public only for
+    /// our tests.
+    #[doc(hidden)]
+    pub fn on(disk: SimulatedDisk, segment_bytes: u64) -> SimulatedStorage {
+        SimulatedStorage { flush_max: Duration::ZERO, segment_bytes, disk: Mutex::new(disk) }
     }
 
     fn repair_of(&self, files: RequiredFiles, node_id: NodeId) -> SelfRepair {
@@ -70,7 +78,7 @@ impl SimulatedStorage {
             });
         }
         let identity = Identity { cluster_id: ClusterId(1), node_id };
-        (Arc::new(disk), identity, Options::default().with_segment_bytes(SEGMENT_BYTES))
+        (Arc::new(disk), identity, Options::default().with_segment_bytes(self.segment_bytes))
     }
 }
 
@@ -130,7 +138,7 @@ impl Disk for SimulatedStorage {
 
     fn copy(&self) -> Option<Arc<dyn Disk>> {
         let disk = Mutex::new(self.disk.lock().crash(Unflushed::Dropped));
-        Some(Arc::new(SimulatedStorage { flush_max: self.flush_max, disk }))
+        Some(Arc::new(SimulatedStorage { disk, ..*self }))
     }
 
     fn select_bit(&self, chance: u64) -> Option<Box<dyn FnOnce() -> bool>> {

@@ -3,31 +3,29 @@
 use std::{
     collections::BTreeMap,
     fs, io,
+    ops::Deref,
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
 };
 
 use raft_actor::{
-    ClusterId, Config, Consistency, GroupId, Groups, Node, NodeId, Position, Queries, Sharded, ShardedNode,
-    SnapshotView, StartError, StateMachine, StateMachineError,
-    node::{AnyNode, Survey},
-    runtime::{SharedRuntime, sleep},
-    status::Health,
-    storage::StorageError,
+    Config, Consistency, GroupId, NodeId, Position, Queries, Sharded, SnapshotView, StartError, StateMachine,
+    StateMachineError, node::AnyNode, status::Health, storage::StorageError,
 };
-use raft_actor_testkit::{Network, SimNode, SimRuntime};
+use raft_actor_testkit::{
+    Network, SimRuntime,
+    internal::site::{Logs, Process, Site},
+};
 use raft_storage_file::{
-    FileLog, FileSnapshots, Identity, Options, SharedGroupStorage,
-    repair::SelfRepair,
     simulated_disk::{SimulatedDisk, Unflushed},
+    simulation::SimulatedStorage,
 };
 
 pub(super) const ALL: [u64; 3] = [1, 2, 3];
 const KEYS: u8 = 8;
 
 #[derive(Default)]
-struct Counters([u8; KEYS as usize]);
+pub(super) struct Counters([u8; KEYS as usize]);
 
 impl StateMachine for Counters {
     type Command = u8;
@@ -71,23 +69,23 @@ impl Sharded for Counters {
     }
 }
 
-enum Process {
-    Plain(Node<Counters>),
-    Sharded(Groups, ShardedNode<Counters>),
-}
-
 pub(super) struct Cluster {
+    site: Site<Process<Counters>>,
     pub(super) is_sharded: bool,
-    pub(super) network: Network,
     pub(super) disks: BTreeMap<u64, SimulatedDisk>,
     pub(super) members: Vec<u64>,
     pub(super) join: bool,
     pub(super) restore: Option<PathBuf>,
     /// The value of every counter.
     pub(super) count: u8,
-    runtime: SharedRuntime,
-    machines: BTreeMap<u64, SimNode>,
-    processes: BTreeMap<u64, Process>,
+}
+
+impl Deref for Cluster {
+    type Target = Site<Process<Counters>>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.site
+    }
 }
 
 pub(super) fn plain_and_sharded(test: impl AsyncFn(&mut Cluster)) {
@@ -98,19 +96,16 @@ pub(super) fn plain_and_sharded(test: impl AsyncFn(&mut Cluster)) {
 pub(super) fn simulate(is_sharded: bool, test: impl AsyncFn(&mut Cluster)) {
     println!("sharded: {is_sharded}");
     let simulator = SimRuntime::new(0);
-    let runtime: SharedRuntime = Arc::new(simulator.node("network"));
     let mut cluster = Cluster {
+        site: Site::new(&simulator, 3, Config::default()),
         is_sharded,
-        network: Network::new(runtime.clone(), 0),
         disks: ALL.map(|id| (id, SimulatedDisk::new())).into(),
         members: ALL.into(),
         join: false,
         restore: None,
         count: 0,
-        runtime,
-        machines: ALL.map(|id| (id, simulator.node(&format!("machine {id}")))).into(),
-        processes: BTreeMap::new(),
     };
+    cluster.configure(|config| config.trailing_entries = 0);
     simulator.run_until(async {
         cluster.start(&ALL).await;
         cluster.assert_heals().await;
@@ -120,42 +115,13 @@ pub(super) fn simulate(is_sharded: bool, test: impl AsyncFn(&mut Cluster)) {
 
 impl Cluster {
     pub(super) async fn try_start(&mut self, id: u64) -> Result<(), StartError> {
-        let (node_id, disk) = (NodeId(id), Arc::new(self.disks[&id].clone()));
-        let runtime: SharedRuntime = Arc::new(self.machines[&id].clone());
-        let (identity, transport) =
-            (Identity { cluster_id: ClusterId(1), node_id }, self.network.transport(node_id));
         let members = self.members.iter().map(|id| (NodeId(*id), Network::address(NodeId(*id))));
-        let (mut config, options) = (Config::default(), Options::default().with_segment_bytes(32 << 10));
-        config.trailing_entries = 0;
-        let survey = Survey::new(node_id, members.clone(), transport.clone(), runtime.clone(), &config);
-        let repair = SelfRepair::new("/node", identity).with_disk(disk.clone());
-        let (inbox, process) = if self.is_sharded {
-            repair.with_shards().run(&survey).await?;
-            let groups = Groups::new(node_id, members, transport, runtime.clone());
-            let storage = SharedGroupStorage::new("/node", identity).with_options(options).with_disk(disk);
-            let builder =
-                ShardedNode::builder(&groups, storage.simulated(runtime)).config(config).joins(self.join);
-            let builder = self.restore.iter().fold(builder, |it, file| it.restore(file));
-            (groups.inbox(), Process::Sharded(groups, builder.initial_groups(2).shards(2).start().await?))
-        } else {
-            repair.run(&survey).await?;
-            let builder = Node::builder(node_id, Counters::default())
-                .storage(FileLog::open_simulated(
-                    runtime.clone(),
-                    disk.clone(),
-                    "/node/raft",
-                    identity,
-                    options,
-                )?)
-                .snapshots(FileSnapshots::open_simulated(disk, "/node/snapshots", identity)?);
-            let builder = builder.members(members).transport(transport).runtime(runtime).config(config);
-            let builder = self.restore.iter().fold(builder, |it, file| it.restore(file));
-            let node = if self.join { builder.join() } else { builder }.start().await?;
-            (node.inbox(), Process::Plain(node))
-        };
-        self.network.attach(node_id, inbox);
-        self.processes.insert(id, process);
-        Ok(())
+        self.machine(id).members = members.collect();
+        self.machine(id).join = self.join;
+        self.machine(id).restore = self.restore.clone();
+        let files = SimulatedStorage::on(self.disks[&id].clone(), 32 << 10);
+        self.machine(id).logs = Logs::Files(Arc::new(files));
+        self.start_process(id, self.is_sharded.then_some(2)).await
     }
 
     pub(super) async fn start(&mut self, nodes: &[u64]) {
@@ -168,9 +134,7 @@ impl Cluster {
     pub(super) fn stop(&mut self, nodes: &[u64]) {
         for id in nodes {
             self.disks.insert(*id, self.disks[id].crash(Unflushed::Kept));
-            self.network.detach(NodeId(*id));
-            self.machines[id].crash();
-            self.processes.remove(id);
+            self.crash(*id);
         }
     }
 
@@ -184,10 +148,7 @@ impl Cluster {
     }
 
     pub(super) fn replicas(&self, id: u64) -> BTreeMap<GroupId, Arc<dyn AnyNode>> {
-        match &self.processes[&id] {
-            Process::Plain(node) => [(GroupId(0), node.into())].into(),
-            Process::Sharded(groups, _) => groups.nodes(),
-        }
+        self.host(id).nodes()
     }
 
     /// Checks that a node does not start, gives this reason, and changes no file.
@@ -204,14 +165,10 @@ impl Cluster {
     /// Waits until all nodes vote, and checks that each has every write.
     pub(super) async fn assert_heals(&mut self) {
         for attempt in 0.. {
-            self.sleep(2).await;
+            self.sleep(2000).await;
             let mut nodes = BTreeMap::new();
-            for (id, process) in &self.processes {
-                let evidence = match process {
-                    Process::Plain(node) => node.status().await.into(),
-                    Process::Sharded(groups, _) => groups.evidence().await,
-                };
-                nodes.insert(NodeId(*id), evidence);
+            for id in self.running() {
+                nodes.insert(NodeId(id), self.host(id).evidence().await);
             }
             let health = Health::of(&nodes);
             if health.is_healthy() && health.can_lose_a_node() {
@@ -220,23 +177,15 @@ impl Cluster {
             assert!(attempt < 30, "{nodes:?}");
         }
         self.write().await;
-        for (process, key) in self.processes.values().flat_map(|it| (0..KEYS).map(move |key| (it, key))) {
-            let count = match process {
-                Process::Plain(node) => node.read(move |it| it.answer(key)).await,
-                Process::Sharded(_, node) => node.query(key).await,
-            };
-            assert_eq!(count.unwrap(), self.count);
+        for (id, key) in self.running().into_iter().flat_map(|id| (0..KEYS).map(move |key| (id, key))) {
+            assert_eq!(self.server(id).query(Consistency::Linearizable, key).await, Ok(self.count));
         }
     }
 
     pub(super) async fn write(&mut self) {
         self.count += 1;
         for key in 0..KEYS {
-            let count = match &self.processes[&1] {
-                Process::Plain(node) => node.write(key).await,
-                Process::Sharded(_, node) => node.write(key).await,
-            };
-            assert_eq!(count.unwrap(), self.count);
+            assert_eq!(self.server(1).write(key).await, Ok(self.count));
         }
     }
 
@@ -251,20 +200,6 @@ impl Cluster {
     }
 
     pub(super) async fn back_up(&self, file: &Path) {
-        let (id, consistency, mut bytes) = (ClusterId(1), Consistency::Linearizable, Vec::new());
-        match &self.processes[&1] {
-            Process::Plain(node) => node.backup(consistency).await.unwrap().write_to(id, &mut bytes).unwrap(),
-            Process::Sharded(_, node) => {
-                let mut backup = node.backup(id, consistency).await.unwrap();
-                while let Some(piece) = backup.next_piece().await.unwrap() {
-                    bytes.extend(piece);
-                }
-            }
-        }
-        fs::write(file, bytes).unwrap();
-    }
-
-    pub(super) async fn sleep(&self, seconds: u64) {
-        sleep(&*self.runtime, Duration::from_secs(seconds)).await;
+        fs::write(file, self.server(1).backup().await).unwrap();
     }
 }

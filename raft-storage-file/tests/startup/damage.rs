@@ -123,7 +123,7 @@ fn a_node_without_group_0_asks_the_members_in_the_files_of_its_other_groups() {
             // The node restarts before a leader has reached it, and must not form a cluster of its own.
             cluster.isolate(3);
             cluster.start(&[3]).await;
-            cluster.sleep(5).await;
+            cluster.sleep(5000).await;
             assert_eq!(cluster.replicas(3)[&GroupId(0)].status().await.leader, None);
             cluster.network.heal();
             cluster.assert_heals().await;
@@ -139,7 +139,7 @@ fn the_leader_of_a_second_cluster_cannot_replace_group_0() {
         cluster.wipe(&[1, 2]);
         cluster.members = vec![1, 2];
         cluster.start(&[1, 2]).await;
-        cluster.sleep(5).await;
+        cluster.sleep(5000).await;
         let error = cluster.try_start(3).await.unwrap_err().to_string();
         assert!(error.contains("has not recorded this disk"), "{error}");
         assert!(!cluster.disks[&3].paths().iter().any(|path| path.starts_with("/node/group0")));
@@ -153,9 +153,9 @@ fn a_group_heals_if_it_is_deleted_again_before_its_repair() {
         cluster.delete_group(3, 1);
         // The new replica gets a later term than the one that the leader knows.
         cluster.start(&[1, 2]).await;
-        cluster.sleep(5).await;
+        cluster.sleep(5000).await;
         cluster.start(&[3]).await;
-        cluster.sleep(3).await;
+        cluster.sleep(3000).await;
         cluster.stop(&[3]);
         cluster.delete_group(3, 1);
         cluster.start(&[3]).await;
@@ -187,7 +187,7 @@ fn a_data_group_without_a_leader_keeps_its_log_and_starts_when_its_volume_return
         let files = ALL.map(|id| cluster.files(id, 1, "snapshots"));
         ALL.into_iter().for_each(|id| cluster.unmount(id, 1, "snapshots"));
         cluster.start(&ALL).await;
-        cluster.sleep(20).await;
+        cluster.sleep(20_000).await;
         for ((id, mounted), files) in ALL.into_iter().zip(mounted).zip(files) {
             assert!(cluster.replicas(id).into_keys().eq([0, 2].map(GroupId)));
             for file in files {
@@ -210,7 +210,7 @@ fn a_node_waits_for_its_snapshot_volume_even_if_a_leader_responds() {
             cluster.stop(&[3]);
             cluster.unmount(3, 1, "snapshots");
             cluster.start(&[3]).await;
-            cluster.sleep(20).await;
+            cluster.sleep(20_000).await;
             assert!(cluster.replicas(3).into_keys().eq([0, 2].map(GroupId)));
         }
         cluster.stop(&[3]);
@@ -243,7 +243,7 @@ fn only_a_leader_lets_a_new_replica_replace_the_records_of_a_missing_directory()
             ["raft", "snapshots"].into_iter().for_each(|name| cluster.unmount(id, 1, name));
         }
         cluster.start(&ALL).await;
-        cluster.sleep(20).await;
+        cluster.sleep(20_000).await;
         for disk in cluster.disks.values() {
             assert!(!disk.paths().iter().any(|path| path.starts_with("/node/group1")));
         }

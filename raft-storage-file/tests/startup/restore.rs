@@ -30,7 +30,7 @@ impl Cluster {
     async fn assert_lost_disk_heals(&mut self, id: u64) {
         self.wipe(&[id]);
         self.start(&[id]).await;
-        self.sleep(1).await;
+        self.sleep(1000).await;
         // The setting must not hinder a restart during the repair, or after it.
         for _ in 0..2 {
             self.start(&[id]).await;
@@ -42,7 +42,7 @@ impl Cluster {
         self.wipe(&[id]);
         self.isolate(id);
         self.start(&[id]).await;
-        self.sleep(3).await;
+        self.sleep(3000).await;
         assert!(self.replicas(id)[&GroupId(0)].status().await.snapshot.is_some());
         self.network.heal();
     }
@@ -94,7 +94,7 @@ fn a_node_that_has_restored_a_newer_backup_stops_and_drops_it() {
         cluster.back_up(file.path()).await;
         cluster.write().await;
         cluster.restore_in_isolation(3).await;
-        cluster.sleep(5).await;
+        cluster.sleep(5000).await;
         assert!(cluster.replicas(3)[&GroupId(0)].has_stopped());
         cluster.start(&[3]).await;
         cluster.assert_heals().await;
@@ -133,7 +133,7 @@ fn a_deliberate_restore_works_with_a_late_node_that_still_runs_with_its_old_data
         cluster.restore = restore;
         cluster.wipe(&[1, 2]);
         cluster.start(&[1, 2]).await;
-        cluster.sleep(20).await;
+        cluster.sleep(20_000).await;
         cluster.write().await;
         cluster.wipe(&[3]);
         cluster.start(&[3]).await;
@@ -151,10 +151,10 @@ fn a_restored_node_keeps_its_state_beside_a_cluster_of_empty_nodes() {
         cluster.stop(&[1]);
         let restore = cluster.restore.take();
         cluster.start(&[2, 3]).await;
-        cluster.sleep(10).await;
+        cluster.sleep(10_000).await;
         cluster.restore = restore;
         cluster.start(&[1]).await;
-        cluster.sleep(10).await;
+        cluster.sleep(10_000).await;
         assert_eq!(cluster.replicas(1)[&GroupId(0)].status().await.membership, restored);
     });
 }
