@@ -9,7 +9,7 @@ use std::fmt::{Debug, Display};
 use raft_actor::{Config, MembershipChange, NodeId, internal::Corrected};
 
 use self::{
-    site::{Site, correction, on_site},
+    site::{UserSite, correction, on_site},
     users::*,
 };
 
@@ -20,11 +20,11 @@ fn assert_fails<T: Debug>(result: Result<T, impl Display>, cause: &str) {
 }
 
 /// Adds users whose index has 6 MB, so a start reads only a part. `is_mixed` gives some a capital letter.
-async fn add_many(site: &Site, is_mixed: fn(u32) -> bool) {
+async fn add_many(site: &UserSite, is_mixed: fn(u32) -> bool) {
     for first in (0..6000).step_by(1000) {
         let mail = |id: u32| format!("{id:04}{:-<1000}", if is_mixed(id) { "A" } else { "a" });
         let users = (first..first + 1000).map(|id| (id, mail(id))).collect();
-        site.servers[&1].register(Register { users, fee: None }).await.unwrap();
+        site.server(1).register(Register { users, fee: None }).await.unwrap();
     }
 }
 
@@ -33,14 +33,14 @@ fn an_edited_index_answers_nothing_on_its_node_and_a_rollback_mends_that() {
     on_site(1, Config::default(), async |site| {
         site.register(1, 1, "Ada").await.unwrap();
         site.restart(3, EDITED).await;
-        site.wait(3000).await;
+        site.sleep(3000).await;
         assert_fails(site.ids(3, "Ada").await, "does not fit `by_mail`");
         assert!(site.warning(3).await.contains("raftctl table reindex by_mail"));
         assert_eq!(
             (site.status(3).await.replication_error, site.register(3, 2, "Bob").await),
             (None, Ok(Some(0)))
         );
-        assert_eq!(site.servers[&3].ask(Query::All).await, Ok(vec![(1, 0), (2, 0)]));
+        assert_eq!(site.server(3).ask(Query::All).await, Ok(vec![(1, 0), (2, 0)]));
 
         site.restart(3, FIRST).await;
         site.lead(3).await;
@@ -53,15 +53,15 @@ fn an_edited_index_answers_nothing_on_its_node_and_a_rollback_mends_that() {
 fn a_leader_with_an_edited_index_writes_nothing_and_yields_to_a_build_that_fits() {
     on_site(2, Config::default(), async |site| {
         site.register(1, 1, "Ada").await.unwrap();
-        site.wait(1000).await;
+        site.sleep(1000).await;
         site.start_all(EDITED).await;
         for node in 1..=3 {
             assert_fails(site.register(node, 2, "Ada").await, "does not fit `by_mail`");
         }
-        let follower = site.leader().await % 3 + 1;
+        let follower = site.await_leader().await % 3 + 1;
         site.restart(follower, FIRST).await;
-        site.wait(5000).await;
-        assert_eq!((site.leader().await, site.register(1, 2, "Ada").await), (follower, Ok(None)));
+        site.sleep(5000).await;
+        assert_eq!((site.await_leader().await, site.register(1, 2, "Ada").await), (follower, Ok(None)));
     });
 }
 
@@ -76,7 +76,7 @@ fn a_node_checks_the_rows_that_another_build_writes_after_its_start() {
         assert_fails(site.ids(3, "Bob").await, "does not fit");
         // A restart must not forget it.
         site.restart(3, EDITED).await;
-        site.wait(3000).await;
+        site.sleep(3000).await;
         assert_fails(site.ids(3, "Bob").await, "does not fit");
 
         site.register(1, 2, "robert").await.unwrap();
@@ -94,10 +94,10 @@ fn an_installed_snapshot_gets_the_check() {
         for id in 2..40 {
             site.register(1, id, &id.to_string()).await.unwrap();
         }
-        site.wait(3000).await;
+        site.sleep(3000).await;
         site.lose_database(3);
         site.start(3, EDITED).await.unwrap();
-        site.wait(5000).await;
+        site.sleep(5000).await;
         assert_fails(site.ids(3, "Ada").await, "does not fit");
     });
 }
@@ -106,7 +106,7 @@ fn an_installed_snapshot_gets_the_check() {
 fn the_sample_of_a_start_finds_a_wrong_part_at_the_end_of_a_large_table() {
     on_site(5, Config::default(), async |site| {
         add_many(site, |id| id > 5800).await;
-        site.wait(1000).await;
+        site.sleep(1000).await;
         site.stop(3).await;
         assert_fails(site.open::<EDITED>(3).view().index(EXACT), "does not fit");
         site.start(3, EDITED).await.unwrap();
@@ -118,9 +118,9 @@ fn the_sample_of_a_start_finds_a_wrong_part_at_the_end_of_a_large_table() {
 fn the_pass_finds_one_wrong_row_in_a_large_table() {
     on_site(6, Config::default(), async |site| {
         add_many(site, |id| id == 5801).await;
-        site.wait(1000).await;
+        site.sleep(1000).await;
         site.restart(3, EDITED).await;
-        site.wait(5000).await;
+        site.sleep(5000).await;
         assert_fails(site.ids(3, "0001a").await, "does not fit");
     });
 }
@@ -130,17 +130,17 @@ fn a_reindex_refuses_reads_and_unique_writes_until_its_duplicates_are_corrected(
     on_site(7, Config::default(), async |site| {
         let users =
             (0..450).map(|id| (id, format!("User{id}"))).chain([(1000, "user7".to_owned())]).collect();
-        site.servers[&1].register(Register { users, fee: None }).await.unwrap();
-        site.wait(1000).await;
+        site.server(1).register(Register { users, fee: None }).await.unwrap();
+        site.sleep(1000).await;
         site.start_all(EDITED).await;
         site.reindex().await;
-        site.wait(5000).await;
+        site.sleep(5000).await;
         assert_fails(site.ids(2, "User1").await, "an operator rebuilds the index `by_mail`");
         assert_fails(site.register(2, 2000, "new").await, "an operator rebuilds the index `by_mail`");
 
         let duplicate = User { mail: "user7".to_owned(), fee: 0 };
         assert_eq!(
-            site.servers[&2].submit(correction(1000, Some(&duplicate), None)).await,
+            site.server(2).submit(correction(1000, Some(&duplicate), None)).await,
             Ok(Corrected::Done)
         );
         site.assert_healthy().await;
@@ -156,15 +156,15 @@ fn an_undecodable_row_fails_only_its_requests_and_a_correction_replaces_it_with_
     on_site(8, Config::default(), async |site| {
         for (id, mail, fee) in [(1, "ada", 1000), (2, "bob", 1000), (3, "eve", 1)] {
             let users = vec![(id, mail.to_owned())];
-            site.servers[&1].register(Register { users, fee: Some(fee) }).await.unwrap();
+            site.server(1).register(Register { users, fee: Some(fee) }).await.unwrap();
         }
-        site.wait(1000).await;
+        site.sleep(1000).await;
         site.start_all(NARROW).await;
         assert!(site.warning(2).await.contains("raftctl table faulty users"));
         assert_fails(site.ids(2, "ada").await, "cannot decode a row");
         assert_fails(site.register(2, 1, "other").await, "cannot decode a row");
         assert_eq!((site.ids(2, "eve").await, site.register(2, 4, "joe").await), (Ok(vec![3]), Ok(Some(6))));
-        site.servers[&2].any().snapshot().await.unwrap();
+        site.replica(2).snapshot().await.unwrap();
 
         let user = |mail: &str, fee: u32| User { mail: mail.to_owned(), fee };
         for (id, old, new, result) in [
@@ -173,7 +173,7 @@ fn an_undecodable_row_fails_only_its_requests_and_a_correction_replaces_it_with_
             (1, user("ada", 1000), Some(user("lovelace", 1)), Corrected::Done),
             (2, user("bob", 1000), None, Corrected::Done),
         ] {
-            assert_eq!(site.servers[&2].submit(correction(id, Some(&old), new.as_ref())).await, Ok(result));
+            assert_eq!(site.server(2).submit(correction(id, Some(&old), new.as_ref())).await, Ok(result));
         }
         site.assert_healthy().await;
         for (mail, ids) in [("ada", vec![]), ("bob", vec![]), ("lovelace", vec![1])] {
@@ -186,19 +186,19 @@ fn an_undecodable_row_fails_only_its_requests_and_a_correction_replaces_it_with_
 fn a_row_that_no_node_can_decode_allows_a_transfer_and_a_promotion_and_moves_no_leadership() {
     on_site(11, Config::default(), async |site| {
         let users = vec![(1, "ada".to_owned())];
-        site.servers[&1].register(Register { users, fee: Some(1000) }).await.unwrap();
-        site.wait(1000).await;
+        site.server(1).register(Register { users, fee: Some(1000) }).await.unwrap();
+        site.sleep(1000).await;
         site.start_all(NARROW).await;
-        let successor = site.leader().await % 3 + 1;
+        let successor = site.await_leader().await % 3 + 1;
         site.lead(successor).await;
         let term = site.status(successor).await.term;
-        site.wait(10_000).await;
-        assert_eq!((site.leader().await, site.status(successor).await.term), (successor, term));
+        site.sleep(10_000).await;
+        assert_eq!((site.await_leader().await, site.status(successor).await.term), (successor, term));
 
-        let (leader, other) = (site.servers[&successor].any(), NodeId(successor % 3 + 1));
+        let (leader, other) = (site.replica(successor), NodeId(successor % 3 + 1));
         leader.change_membership(MembershipChange::new().demote(other)).await.unwrap();
         leader.promote_when_ready(other).await.unwrap();
-        site.wait(1000).await;
+        site.sleep(1000).await;
         assert!(leader.membership().await.is_voter(other));
     });
 }
@@ -211,10 +211,10 @@ fn a_leader_whose_entries_fit_only_its_own_build_can_be_rolled_back() {
         site.lead(3).await;
         site.register(3, 2, "Bob").await.unwrap();
         assert_fails(site.ids(1, "Bob").await, "does not fit");
-        site.wait(1000).await;
-        site.servers[&3].any().transfer_leadership(Some(NodeId(1))).await.unwrap();
+        site.sleep(1000).await;
+        site.replica(3).transfer_leadership(Some(NodeId(1))).await.unwrap();
         site.restart(3, FIRST).await;
-        site.wait(3000).await;
+        site.sleep(3000).await;
         site.reindex().await;
         site.assert_healthy().await;
         assert_eq!(site.ids(3, "Bob").await, Ok(vec![2]));
@@ -228,10 +228,12 @@ fn a_rebuilt_index_stays_until_the_version_that_drops_it_has_begun() {
             site.register(1, id, mail).await.unwrap();
         }
         site.start_all(SECOND).await;
-        site.wait(3000).await;
-        assert!(site.status(site.leader().await).await.store_problem.unwrap().contains("version 2 waits"));
+        site.sleep(3000).await;
+        assert!(
+            site.status(site.await_leader().await).await.store_problem.unwrap().contains("version 2 waits")
+        );
         site.reindex().await;
-        site.wait(3000).await;
+        site.sleep(3000).await;
         assert_eq!(site.ids(1, "Ada").await, Ok(vec![1]));
     });
 }
@@ -247,7 +249,7 @@ fn a_rollback_keeps_the_rows_of_a_new_table_and_a_rename_is_refused() {
         site.stop(3).await;
         assert_fails(site.start(3, RENAMED).await, "lacks `notes`, which has rows, and adds `remarks`");
         site.start_all(OTHER_RULE).await;
-        assert_eq!(site.servers[&3].ask(Query::Notes).await, Ok(vec![(1, 0)]));
+        assert_eq!(site.server(3).ask(Query::Notes).await, Ok(vec![(1, 0)]));
     });
 }
 
@@ -255,15 +257,12 @@ fn a_rollback_keeps_the_rows_of_a_new_table_and_a_rename_is_refused() {
 fn a_renamed_table_answers_nothing_if_the_old_one_gets_its_first_row_later() {
     on_site(10, Config::default(), async |site| {
         site.start_all(OTHER_RULE).await;
-        site.servers[&1]
-            .submit(correction(9, None, Some(&User { mail: "eve".into(), fee: 0 })))
-            .await
-            .unwrap();
-        site.wait(1000).await;
+        site.server(1).submit(correction(9, None, Some(&User { mail: "eve".into(), fee: 0 }))).await.unwrap();
+        site.sleep(1000).await;
         site.restart(3, RENAMED).await;
         site.lead(1).await;
         site.register(1, 1, "ada").await.unwrap();
-        assert_fails(site.servers[&3].ask(Query::Notes).await, "does not fit `remarks`");
+        assert_fails(site.server(3).ask(Query::Notes).await, "does not fit `remarks`");
         assert_eq!(site.ids(3, "ada").await, Ok(vec![1]));
     });
 }

@@ -13,7 +13,7 @@ use raft_actor::{
 use raft_actor_testkit::seeds;
 
 use super::{
-    site::{Server, Site, on_site},
+    site::{Server, UserSite, on_site},
     users::*,
 };
 
@@ -67,29 +67,29 @@ async fn run_client(server: Arc<dyn Server>, machine: impl Runtime, seen: Arc<Mu
     }
 }
 
-async fn start(site: &mut Site, seen: &Arc<Mutex<Seen>>, node: u64, build: u8) {
+async fn start(site: &UserSite, seen: &Arc<Mutex<Seen>>, node: u64, build: u8) {
     site.start(node, build).await.unwrap();
-    let machine = &site.machines[&node];
-    let client = run_client(site.servers[&node].clone(), machine.clone(), seen.clone());
+    let machine = site.tasks(node);
+    let client = run_client(site.server(node), machine.clone(), seen.clone());
     machine.spawn("client", Affinity::Any, Box::pin(client));
 }
 
-async fn swap_builds(site: &mut Site, seen: &Arc<Mutex<Seen>>, random: &mut fastrand::Rng, builds: &[u8]) {
+async fn swap_builds(site: &UserSite, seen: &Arc<Mutex<Seen>>, random: &mut fastrand::Rng, builds: &[u8]) {
     for _ in 0..12 {
         let node = random.u64(1..=3);
         let status = site.status(node).await;
         assert_eq!(status.failure, None);
         match random.u8(..6) {
             0 => site.lose_database(node),
-            1 | 2 => site.stop(node).await,
+            1 | 2 => drop(site.stop(node).await),
             _ => site.crash(node),
         }
-        site.wait(random.u64(..500)).await;
+        site.sleep(random.u64(..500)).await;
         start(site, seen, node, *random.choice(builds).unwrap()).await;
-        site.wait(random.u64(..1500)).await;
+        site.sleep(random.u64(..1500)).await;
         // The next fault must not take the last database.
         while site.status(node).await.replication_error.is_some() {
-            site.wait(100).await;
+            site.sleep(100).await;
         }
     }
 }
@@ -103,7 +103,7 @@ fn run(seed: u64) -> (BTreeSet<u32>, u64) {
         let mut random = fastrand::Rng::with_seed(seed);
         let seen = Arc::new(Mutex::new(Seen { last_id: 2 * OLD_USERS + 20, ..Seen::default() }));
         let users = (0..OLD_USERS).map(|it| command(2 * it).users.remove(0)).collect();
-        site.servers[&1].register(Register { users, fee: None }).await.unwrap();
+        site.server(1).register(Register { users, fee: None }).await.unwrap();
         for node in 1..=3 {
             start(site, &seen, node, FIRST).await;
         }
@@ -111,19 +111,19 @@ fn run(seed: u64) -> (BTreeSet<u32>, u64) {
         let last = *random.choice(&[FIRST, EDITED, SECOND, SECOND]).unwrap();
         for node in 1..=3 {
             start(site, &seen, node, last).await;
-            site.wait(random.u64(..1500)).await;
+            site.sleep(random.u64(..1500)).await;
         }
         if last == EDITED {
-            site.wait(3000).await;
+            site.sleep(3000).await;
             site.reindex().await;
         }
         let builds: &[u8] = if last == SECOND { &[SECOND, SECOND_OTHER_RULE] } else { &[last] };
         swap_builds(site, &seen, &mut random, builds).await;
-        site.wait(3000).await;
+        site.sleep(3000).await;
         seen.lock().unwrap().is_over = true;
         site.assert_healthy().await;
 
-        let rows = BTreeMap::from_iter(site.servers[&1].ask(Query::All).await.unwrap());
+        let rows = BTreeMap::from_iter(site.server(1).ask(Query::All).await.unwrap());
         let Seen { results, lookups, refused_lookups, .. } = std::mem::take(&mut *seen.lock().unwrap());
         for (id, result) in &results {
             assert_eq!(rows.get(id), result.as_ref(), "seed {seed}: user {id}");
