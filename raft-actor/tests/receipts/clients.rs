@@ -11,10 +11,8 @@ use std::{
 
 use async_trait::async_trait;
 use raft_actor::{
-    Consistency, FeedReader, GroupId, Groups, Node, Queries, SerdeMachine, Sessions, ShardId, ShardedNode,
-    WriteError,
+    Consistency, FeedReader, Node, Queries, SerdeMachine, Sessions, ShardId, ShardedNode, WriteError,
     internal::KeyedRequest,
-    node::AnyNode,
     runtime::{Affinity, SharedRuntime, sleep},
 };
 
@@ -30,9 +28,6 @@ pub(super) trait Server: Send + Sync {
     /// Notes each state that `wait_for` shows.
     async fn watch(&self, clients: Arc<Clients>);
     async fn feed(&self) -> Option<FeedReader<Booking>>;
-    async fn stop(&self);
-    /// Returns the replica that applies the commands.
-    fn replica(&self) -> Arc<dyn AnyNode>;
 }
 
 fn request(key: u64) -> KeyedRequest {
@@ -60,40 +55,24 @@ where
     async fn feed(&self) -> Option<FeedReader<Booking>> {
         self.follow(None).await.ok()
     }
-
-    async fn stop(&self) {
-        self.shutdown().await;
-    }
-
-    fn replica(&self) -> Arc<dyn AnyNode> {
-        self.into()
-    }
 }
 
 #[async_trait]
-impl<const BUILD: u8> Server for (Groups, ShardedNode<SerdeMachine<Bank<BUILD>>>) {
+impl<const BUILD: u8> Server for ShardedNode<SerdeMachine<Bank<BUILD>>> {
     async fn submit(&self, key: u64, command: Command) -> Written {
-        Ok(self.1.write_keyed(request(key), command).await?.ok().and_then(Result::ok).map(Into::into))
+        Ok(self.write_keyed(request(key), command).await?.ok().and_then(Result::ok).map(Into::into))
     }
 
     async fn booking(&self, level: Consistency) -> Option<Booking> {
-        self.1.query_in(ShardId(0), level, ()).await.ok()
+        self.query_in(ShardId(0), level, ()).await.ok()
     }
 
     async fn watch(&self, clients: Arc<Clients>) {
-        _ = self.1.wait_for((), move |booking| clients.note(booking)).await;
+        _ = self.wait_for((), move |booking| clients.note(booking)).await;
     }
 
     async fn feed(&self) -> Option<FeedReader<Booking>> {
-        self.1.follow(ShardId(0), None).await.ok()
-    }
-
-    async fn stop(&self) {
-        self.0.shutdown().await;
-    }
-
-    fn replica(&self) -> Arc<dyn AnyNode> {
-        self.0.nodes()[&GroupId(1)].clone()
+        self.follow(ShardId(0), None).await.ok()
     }
 }
 
