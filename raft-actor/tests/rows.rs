@@ -7,7 +7,7 @@ mod retries;
 mod site;
 mod switch;
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::time::Duration;
 
 use futures_util::future::join;
 use raft_actor::{Consistency, MembershipChange, NodeId, sessions::SessionCommand};
@@ -26,9 +26,9 @@ fn a_run_is_repeated_if_a_membership_has_taken_its_place() {
     on_site(1, async |site| {
         let [leader, ..] = site.begin::<NEW>().await;
         let change = async {
-            site.wait(20).await;
+            site.sleep(20).await;
             let change = MembershipChange::new().add_learner(NodeId(9), "nowhere");
-            site.servers[&leader].any().change_membership(change).await.unwrap()
+            site.replica(leader).change_membership(change).await.unwrap()
         };
         let (written, membership) = join(site.keyed(leader, slow(1, 100)), change).await;
         assert!(added(written).at > membership);
@@ -40,14 +40,13 @@ fn a_run_is_repeated_if_a_membership_has_taken_its_place() {
 fn a_run_that_a_failed_transfer_has_refused_leaves_no_rows() {
     on_site(2, async |site| {
         let [leader, target, _] = site.begin::<NEW>().await;
-        let server = &site.servers[&leader];
         let transfer = async {
-            site.wait(20).await;
+            site.sleep(20).await;
             site.network.partition(NodeId(leader), NodeId(target));
-            server.any().transfer_leadership(Some(NodeId(target))).await.unwrap_err();
+            site.replica(leader).transfer_leadership(Some(NodeId(target))).await.unwrap_err();
             site.network.heal();
         };
-        added(join(server.send(SessionCommand::WithoutSession(slow(1, 100))), transfer).await.0);
+        added(join(site.server(leader).send(SessionCommand::WithoutSession(slow(1, 100))), transfer).await.0);
         assert_eq!((site.ids().await, site.history.lock().unwrap().refused_runs), (vec![1], 1));
     });
 }
@@ -58,13 +57,13 @@ fn a_new_leader_runs_commands_on_the_rows_of_its_whole_log() {
         let [leader, ..] = site.begin::<NEW>().await;
         // Both followers store the entry, but never hear of its commit.
         site.network.delay(Duration::from_millis(40)..=Duration::from_millis(40));
-        let (server, wait) = (site.servers[&leader].clone(), Box::pin(site.wait(60)));
+        let (server, wait) = (site.server(leader), Box::pin(site.sleep(60)));
         drop(futures_util::future::select(server.send_keyed(1, End::Keep.of(1)), wait).await);
         site.crash(leader);
-        while site.leader().await.is_none() {
-            site.wait(5).await;
+        while site.find_leader().await.is_none() {
+            site.sleep(5).await;
         }
-        site.add(site.leader().await.unwrap(), 2).await;
+        site.add(site.leader().await, 2).await;
         assert_eq!(site.ids().await, [1, 2]);
     });
 }
@@ -73,19 +72,19 @@ fn a_new_leader_runs_commands_on_the_rows_of_its_whole_log() {
 fn the_rows_of_a_deposed_leader_reach_no_reader_and_no_later_run() {
     on_site(4, async |site| {
         let [leader, first, second] = site.begin::<NEW>().await;
-        let server = &site.servers[&leader];
+        let server = &site.server(leader);
         [first, second].into_iter().for_each(|node| site.network.partition(NodeId(leader), NodeId(node)));
         let read = async {
-            site.wait(100).await;
+            site.sleep(100).await;
             server.links(Consistency::Local, 9).await.unwrap().len()
         };
         let (written, links) = join(server.send(SessionCommand::WithoutSession(slow(1, 0))), read).await;
         assert_eq!((written.is_err(), links), (true, 1));
         site.add(first, 2).await;
         site.network.heal();
-        site.wait(2000).await;
-        let other = site.leader().await.unwrap();
-        site.servers[&other].any().transfer_leadership(Some(NodeId(leader))).await.unwrap();
+        site.sleep(2000).await;
+        let other = site.leader().await;
+        site.replica(other).transfer_leadership(Some(NodeId(leader))).await.unwrap();
         site.add(leader, 3).await;
         assert_eq!(site.ids().await, [2, 3]);
     });
@@ -95,11 +94,11 @@ fn the_rows_of_a_deposed_leader_reach_no_reader_and_no_later_run() {
 fn the_write_of_a_leader_task_enters_the_log_only_in_its_own_term() {
     on_site(5, async |site| {
         let [leader, other, _] = site.begin::<NEW>().await;
-        site.servers[&leader].send_while_leading(slow(0, 250));
-        site.wait(5).await;
+        site.server(leader).send_while_leading(slow(0, 250));
+        site.sleep(5).await;
         for (from, to) in [(leader, other), (other, leader)] {
-            site.servers[&from].any().transfer_leadership(Some(NodeId(to))).await.unwrap();
-            site.wait(20).await;
+            site.replica(from).transfer_leadership(Some(NodeId(to))).await.unwrap();
+            site.sleep(20).await;
         }
         let chain = site.chain().await;
         let [_, link] = chain[..] else { panic!("{chain:?}") };
@@ -113,14 +112,14 @@ fn a_write_is_answered_before_it_is_applied_but_every_later_read_sees_it() {
         let [leader, follower, _] = site.begin::<NEW>().await;
         site.network.delay(Duration::from_micros(100)..=Duration::from_micros(100));
         let (within, mut ids) = (Consistency::Within(Duration::from_secs(60)), 1..);
-        site.servers[&leader].links(within, 1).await.unwrap();
+        site.server(leader).links(within, 1).await.unwrap();
         let on_leader = [Consistency::Local, within, Consistency::Lease, Consistency::Linearizable];
         for (node, level) in on_leader.map(|it| (leader, it)).into_iter().chain([(follower, on_leader[3])]) {
             site.add(leader, ids.next().unwrap()).await;
             let link = site.add(leader, ids.next().unwrap()).await;
-            assert!(site.servers[&leader].any().status().await.applied_index < link.at.index);
+            assert!(site.replica(leader).status().await.applied_index < link.at.index);
             let began = site.runtime.now();
-            assert_eq!(site.servers[&node].links(level, 1).await.unwrap(), [link], "{level} on node {node}");
+            assert_eq!(site.server(node).links(level, 1).await.unwrap(), [link], "{level} on node {node}");
             assert!(site.runtime.now().since(began) < Duration::from_millis(3), "{level} on node {node}");
         }
     });
@@ -133,7 +132,7 @@ fn answered_writes_are_applied_without_a_further_request() {
         site.network.delay(Duration::from_micros(100)..=Duration::from_micros(100));
         site.add(leader, 1).await;
         let link = site.add(leader, 2).await;
-        site.wait(15).await;
+        site.sleep(15).await;
         assert!(site.statuses().await.iter().all(|it| it.applied_index == link.at.index));
     });
 }
@@ -163,9 +162,9 @@ fn a_key_follows_the_steps_of_the_clock() {
     on_site(10, async |site| {
         let [leader, ..] = site.begin::<NEW>().await;
         added(site.keyed(leader, End::Later.of(1)).await);
-        site.skews[&leader].store(-3_600_000, Ordering::Relaxed);
+        site.set_skew(leader, -3_600_000);
         assert_eq!(site.ids().await, [1]);
-        site.skews[&leader].store(0, Ordering::Relaxed);
+        site.set_skew(leader, 0);
         assert_eq!(site.ids().await, [1, DUE_IDS + 1]);
     });
 }
@@ -175,10 +174,10 @@ fn a_key_runs_after_an_outage_and_its_alarm_ends_with_its_failure() {
     on_site(11, async |site| {
         let [leader, ..] = site.begin::<NEW>().await;
         added(site.keyed(leader, End::Later.of(5)).await);
-        site.wait(700).await;
-        assert!(site.servers[&leader].any().status().await.store_problem.unwrap().contains("`keys` fail"));
+        site.sleep(700).await;
+        assert!(site.replica(leader).status().await.store_problem.unwrap().contains("`keys` fail"));
         (1..=3).for_each(|node| site.crash(node));
-        site.wait(5000).await;
+        site.sleep(5000).await;
         for node in 1..=3 {
             site.start::<NEW>(node).await;
         }

@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, atomic::Ordering},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -16,7 +16,7 @@ use raft_actor_testkit::{Network, seeds};
 
 use super::{
     chain::{Command, DUE_IDS, End, Link, Output, has_scheduled},
-    site::{NEW, Server, Site, Written, on_site},
+    site::{ChainSite, NEW, Server, Written, on_site},
 };
 use crate::support::first_seed;
 
@@ -172,21 +172,21 @@ impl Client {
     }
 }
 
-fn start_clients(site: &Site, node: u64, seen: &Arc<Mutex<Seen>>) {
-    let machine: SharedRuntime = Arc::new(site.machines.machine(NodeId(node)).clone());
-    let client = Client { server: site.servers[&node].clone(), machine: machine.clone(), seen: seen.clone() };
+fn start_clients(site: &ChainSite, node: u64, seen: &Arc<Mutex<Seen>>) {
+    let machine: SharedRuntime = Arc::new(site.tasks(node));
+    let client = Client { server: site.server(node), machine: machine.clone(), seen: seen.clone() };
     (0..6).for_each(|kind| machine.spawn("client", Affinity::Any, Box::pin(client.clone().run(kind))));
 }
 
-async fn cause_fault(site: &mut Site, step: u64, seen: &Arc<Mutex<Seen>>) {
-    let (other, leader) = (fastrand::u64(1..=4), site.leader().await.unwrap_or(1));
-    let (node, victim) = (site.servers[&leader].any(), if fastrand::bool() { leader } else { other });
+async fn cause_fault(site: &ChainSite, step: u64, seen: &Arc<Mutex<Seen>>) {
+    let (other, leader) = (fastrand::u64(1..=4), site.find_leader().await.unwrap_or(1));
+    let (node, victim) = (site.replica(leader), if fastrand::bool() { leader } else { other });
     let operator = |work| site.runtime.spawn("operator", Affinity::Any, work);
-    site.skews[&victim].store(fastrand::i64(-2000..2000), Ordering::Relaxed);
+    site.set_skew(victim, fastrand::i64(-2000..2000));
     match fastrand::u8(..7) {
         0 | 1 => {
             site.crash(victim);
-            site.wait(fastrand::u64(..1500)).await;
+            site.sleep(fastrand::u64(..1500)).await;
             site.start::<NEW>(victim).await;
             start_clients(site, victim, seen);
         }
@@ -204,18 +204,18 @@ async fn cause_fault(site: &mut Site, step: u64, seen: &Arc<Mutex<Seen>>) {
             _ = node.promote_when_ready(NodeId(4)).await;
         })),
     }
-    site.wait(fastrand::u64(100..1200)).await;
+    site.sleep(fastrand::u64(100..1200)).await;
     site.network.heal();
 }
 
 /// Returns the numbers of links, of refused runs and of installed snapshots.
 fn run(seed: u64) -> [u64; 3] {
     on_site(seed, async |site| {
-        (site.config.snapshot_entries, site.config.trailing_entries) = (150, 10);
+        site.configure(|config| (config.snapshot_entries, config.trailing_entries) = (150, 10));
         let [leader, ..] = site.begin::<NEW>().await;
         site.start::<NEW>(4).await;
         let learner = MembershipChange::new().add_learner(NodeId(4), Network::address(NodeId(4)));
-        site.servers[&leader].any().change_membership(learner).await.unwrap();
+        site.replica(leader).change_membership(learner).await.unwrap();
         let seen: Arc<Mutex<Seen>> = Arc::default();
         (1..=4).for_each(|node| start_clients(site, node, &seen));
         for step in 0..10 {
@@ -223,7 +223,7 @@ fn run(seed: u64) -> [u64; 3] {
             cause_fault(site, step, &seen).await;
         }
         seen.lock().unwrap().is_over = true;
-        site.wait(30_000).await;
+        site.sleep(30_000).await;
 
         let chain = site.chain().await;
         let (seen, mut links) = (seen.lock().unwrap(), BTreeMap::new());

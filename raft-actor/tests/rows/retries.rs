@@ -11,33 +11,38 @@ use raft_actor::{
 
 use super::{
     chain::{End, Output},
-    site::{NEW, Site, Written, added, on_site, refusal},
+    site::{ChainSite, NEW, Written, added, on_site, refusal},
 };
 
 /// Returns the leader of a cluster whose entries need 40 ms to commit.
-async fn begin(site: &mut Site) -> u64 {
+async fn begin(site: &ChainSite) -> u64 {
     let [leader, ..] = site.begin::<NEW>().await;
     site.network.delay(Duration::from_millis(20)..=Duration::from_millis(20));
     leader
 }
 
-async fn open(site: &Site, node: u64, owner: Option<u64>) -> SessionId {
+async fn open(site: &ChainSite, node: u64, owner: Option<u64>) -> SessionId {
     let (name, limits) = ("producer".to_owned(), SessionLimits::default().with_answers_max(4));
     let named = |client| SessionCommand::OpenNamed { name, client, limits };
-    match site.servers[&node].send(owner.map_or(SessionCommand::Open(limits), named)).await {
+    match site.server(node).send(owner.map_or(SessionCommand::Open(limits), named)).await {
         Ok(SessionOutput::Opened(session) | SessionOutput::Resumed(session)) => session,
         other => panic!("{other:?}"),
     }
 }
 
 /// The command has the sequence number as its id.
-async fn write(site: &Site, node: u64, session: SessionId, [sequence, lowest_awaited]: [u64; 2]) -> Written {
+async fn write(
+    site: &ChainSite,
+    node: u64,
+    session: SessionId,
+    [sequence, lowest_awaited]: [u64; 2],
+) -> Written {
     let command = End::Keep.of(sequence);
-    site.servers[&node].send(SessionCommand::InSession { session, sequence, lowest_awaited, command }).await
+    site.server(node).send(SessionCommand::InSession { session, sequence, lowest_awaited, command }).await
 }
 
-async fn soon<T>(site: &Site, work: impl Future<Output = T>) -> T {
-    site.wait(5).await;
+async fn soon<T>(site: &ChainSite, work: impl Future<Output = T>) -> T {
+    site.sleep(5).await;
     work.await
 }
 
@@ -86,7 +91,7 @@ fn a_write_applies_under_only_one_id_of_a_named_session() {
 #[test]
 fn unapplied_writes_count_towards_the_limit_of_keys() {
     on_site(5, async |site| {
-        site.config.idempotency_keys_max = Some(100);
+        site.configure(|config| config.idempotency_keys_max = Some(100));
         let leader = begin(site).await;
         let written = join_all((1..=150).map(|id| site.keyed(leader, End::Keep.of(id)))).await;
         let accepted = written.iter().filter(|it| matches!(it, Ok(SessionOutput::Output(_)))).count();

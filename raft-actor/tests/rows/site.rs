@@ -2,14 +2,12 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, atomic::AtomicI64},
-    time::Duration,
+    sync::{Arc, Mutex},
 };
 
 use async_trait::async_trait;
 use raft_actor::{
-    Config, Consistency, Encoding, FeedReader, GroupId, LogIndex, Node, NodeId, Queries, Role, Sessions,
-    Status, WriteError,
+    Config, Consistency, Encoding, FeedReader, LogIndex, Node, Queries, Sessions, WriteError,
     core::{Effect, Raft},
     entry::{Entry, Payload},
     error::SessionError,
@@ -18,18 +16,15 @@ use raft_actor::{
         execution::{ChangedRows, Executed},
         read_receipt,
     },
-    node::AnyNode,
     observer::{Observer, Step},
-    runtime::{SharedRuntime, sleep},
     sessions::{SessionCommand, SessionOutput},
-    storage::GroupStorage,
     types::Time,
 };
-use raft_actor_testkit::{MemoryGroupStorage, Network, SimRuntime, simulation::Disk};
+use raft_actor_testkit::internal::site::Site;
 use raft_storage_file::{simulation::SimulatedStorage, store::StoreMachine};
 
 use super::chain::{Chain, Command, End, Link, Output, RULE};
-use crate::support::{Machines, Skewed, simulate};
+use crate::support::{deref_to_site, simulate};
 
 pub(super) const OLD: bool = false;
 pub(super) const NEW: bool = true;
@@ -45,7 +40,6 @@ pub(super) trait Server: Send + Sync {
     async fn feed(&self) -> Option<FeedReader<Link>>;
     /// Sends the command in each term of this node, with that term as its id.
     fn send_while_leading(&self, command: Command);
-    fn any(&self) -> Arc<dyn AnyNode>;
 }
 
 #[async_trait]
@@ -74,10 +68,6 @@ impl<const ROWS: bool> Server for Node<Sessions<StoreMachine<Chain<ROWS>>>> {
             _ = leading.write(SessionCommand::WithoutSession(command)).await;
             std::future::pending().await
         });
-    }
-
-    fn any(&self) -> Arc<dyn AnyNode> {
-        self.into()
     }
 }
 
@@ -108,102 +98,53 @@ impl Observer for Recorder {
     }
 }
 
-pub(super) struct Site {
-    pub(super) config: Config,
-    pub(super) runtime: SharedRuntime,
-    pub(super) network: Network,
-    pub(super) machines: Machines,
-    pub(super) servers: BTreeMap<u64, Arc<dyn Server>>,
+pub(super) struct ChainSite {
+    site: Site<Arc<dyn Server>>,
     pub(super) history: Arc<Mutex<History>>,
-    /// How many milliseconds the wall clock of each node is ahead.
-    pub(super) skews: BTreeMap<u64, Arc<AtomicI64>>,
-    /// The log with its snapshots, and the files of the store.
-    disks: BTreeMap<u64, (MemoryGroupStorage, SimulatedStorage)>,
 }
 
-/// Runs a test with a site whose nodes have not started yet.
-pub(super) fn on_site<T>(seed: u64, test: impl AsyncFnOnce(&mut Site) -> T) -> T {
+deref_to_site!(ChainSite, Arc<dyn Server>);
+
+/// Runs a test with a site whose nodes have not started yet. Node 4 is no initial member.
+pub(super) fn on_site<T>(seed: u64, test: impl AsyncFnOnce(&ChainSite) -> T) -> T {
     fastrand::seed(seed);
     RULE.set(0);
-    simulate(seed, async |simulator| test(&mut Site::new(&simulator)).await)
+    simulate(seed, async |simulator| {
+        let site = ChainSite { site: Site::new(&simulator, 3, Config::default()), history: Arc::default() };
+        site.change_machines(|machine| {
+            machine.store = Some(Arc::new(SimulatedStorage::new(0)));
+            machine.observer = Some(Arc::new(Recorder(site.history.clone())));
+        });
+        test(&site).await
+    })
 }
 
-impl Site {
-    fn new(simulator: &Arc<SimRuntime>) -> Site {
-        let runtime: SharedRuntime = Arc::new(simulator.node("network"));
-        Site {
-            config: Config::default(),
-            network: Network::new(runtime.clone(), simulator.seed()),
-            runtime,
-            machines: Machines::new(simulator),
-            servers: BTreeMap::new(),
-            history: Arc::default(),
-            skews: (1..=4).map(|node| (node, Arc::default())).collect(),
-            disks: (1..=4)
-                .map(|node| (node, (MemoryGroupStorage::new(), SimulatedStorage::new(0))))
-                .collect(),
-        }
-    }
-
+impl ChainSite {
     /// Starts three nodes, and adds the first link, which has the id 1000. Returns the leader and both
     /// followers.
-    pub(super) async fn begin<const ROWS: bool>(&mut self) -> [u64; 3] {
+    pub(super) async fn begin<const ROWS: bool>(&self) -> [u64; 3] {
         for node in 1..=3 {
             self.start::<ROWS>(node).await;
         }
-        self.wait(3000).await;
+        self.sleep(3000).await;
         self.add(1, 1000).await;
-        self.wait(1000).await;
-        let leader = self.leader().await.expect("a node leads");
-        [leader, leader % 3 + 1, (leader + 1) % 3 + 1]
+        self.sleep(1000).await;
+        self.roles().await
     }
 
-    /// Node 4 is no initial member.
-    pub(super) async fn start<const ROWS: bool>(&mut self, node: u64) {
-        let (id, (storage, files)) = (NodeId(node), &self.disks[&node]);
-        let store = StoreMachine::<Chain<ROWS>>::on_simulated_disk(id, files).unwrap();
-        let builder = Node::builder(id, Sessions::new(store))
-            .storages(storage.open(GroupId(0)).unwrap())
-            .transport(self.network.transport(id))
-            .observer(Recorder(self.history.clone()))
-            .runtime(Arc::new(Skewed(self.machines.boot(id), self.skews[&node].clone())))
-            .config(self.config.clone());
-        let members = [1, 2, 3].map(|node| (NodeId(node), Network::address(NodeId(node))));
-        let server = if node == 4 { builder.join() } else { builder.members(members) }.start().await.unwrap();
-        self.network.attach(id, server.inbox());
-        self.servers.insert(node, Arc::new(server));
+    pub(super) async fn start<const ROWS: bool>(&self, node: u64) {
+        self.keep(node, Arc::new(self.start_store::<StoreMachine<Chain<ROWS>>>(node).await.unwrap()));
     }
 
-    /// The store loses what it has not flushed.
-    pub(super) fn crash(&mut self, node: u64) {
-        self.disks[&node].1.cut_power(1);
-        self.machines.crash(NodeId(node));
-        self.network.detach(NodeId(node));
-        self.servers.remove(&node);
-    }
-
-    pub(super) async fn restart<const ROWS: bool>(&mut self, node: u64) {
+    pub(super) async fn restart<const ROWS: bool>(&self, node: u64) {
         self.crash(node);
         self.start::<ROWS>(node).await;
-        self.wait(3000).await;
-    }
-
-    pub(super) async fn wait(&self, milliseconds: u64) {
-        sleep(&*self.runtime, Duration::from_millis(milliseconds)).await;
-    }
-
-    pub(super) async fn statuses(&self) -> Vec<Status> {
-        futures_util::future::join_all(self.servers.values().map(async |it| it.any().status().await)).await
-    }
-
-    pub(super) async fn leader(&self) -> Option<u64> {
-        let leaders = self.statuses().await.into_iter().filter(|it| it.role == Role::Leader);
-        leaders.max_by_key(|it| it.term).map(|it| it.id.0)
+        self.sleep(3000).await;
     }
 
     /// Sends a command with its id as the key.
     pub(super) async fn keyed(&self, node: u64, command: Command) -> Written {
-        self.servers[&node].send_keyed(command.id, command).await
+        self.server(node).send_keyed(command.id, command).await
     }
 
     pub(super) async fn add(&self, node: u64, id: u64) -> Link {
@@ -212,9 +153,9 @@ impl Site {
 
     /// Checks that each node has the chain that follows from the log, and returns it.
     pub(super) async fn chain(&self) -> Vec<Link> {
-        self.wait(3000).await;
+        self.sleep(3000).await;
         let mut chain = None;
-        for (node, server) in &self.servers {
+        for (node, server) in self.servers() {
             let links = server.links(Consistency::Linearizable, usize::MAX).await;
             let links = links.unwrap_or_else(|| panic!("node {node} does not serve"));
             assert!(*chain.get_or_insert(links.clone()) == links, "node {node} has another chain");

@@ -6,10 +6,10 @@ use futures_util::future::join;
 
 use super::{
     chain::{End, RULE},
-    site::{NEW, OLD, Site, added, on_site},
+    site::{ChainSite, NEW, OLD, added, on_site},
 };
 
-async fn upgrade(site: &mut Site, nodes: &[u64]) {
+async fn upgrade(site: &ChainSite, nodes: &[u64]) {
     for node in nodes {
         site.restart::<NEW>(*node).await;
     }
@@ -29,18 +29,18 @@ fn a_cluster_switches_once_its_last_member_has_the_new_build() {
     on_site(2, async |site| {
         let [leader, first, last] = site.begin::<OLD>().await;
         upgrade(site, &[leader, first]).await;
-        let other = site.leader().await.unwrap();
-        _ = site.servers[&other].any().transfer_leadership(Some(raft_actor::NodeId(leader))).await;
+        let other = site.leader().await;
+        _ = site.replica(other).transfer_leadership(Some(raft_actor::NodeId(leader))).await;
         // A plain entry keeps the writes of a refusal, on both builds.
         site.keyed(leader, End::Refuse.of(1)).await.unwrap();
         assert_eq!((site.ids().await, site.switch()), (vec![1], None));
 
         site.crash(last);
-        site.wait(30_000).await;
+        site.sleep(30_000).await;
         assert_eq!(site.switch(), None);
 
         site.start::<NEW>(last).await;
-        site.wait(3000).await;
+        site.sleep(3000).await;
         site.keyed(leader, End::Refuse.of(2)).await.unwrap();
         assert_eq!((site.ids().await, site.switch().is_some()), (vec![1], true));
     });
@@ -50,9 +50,9 @@ fn a_cluster_switches_once_its_last_member_has_the_new_build() {
 fn version_max_on_one_member_delays_the_switch() {
     on_site(3, async |site| {
         let [leader, first, last] = site.begin::<OLD>().await;
-        site.config.version_max = 1;
+        site.configure(|config| config.version_max = 1);
         upgrade(site, &[last]).await;
-        site.config.version_max = 0;
+        site.configure(|config| config.version_max = 0);
         upgrade(site, &[leader, first]).await;
         assert_eq!(site.switch(), None);
         upgrade(site, &[last]).await;
@@ -67,7 +67,7 @@ fn each_write_during_the_switch_applies_once() {
             let [leader, first, last] = site.begin::<OLD>().await;
             upgrade(site, &[leader, first]).await;
             site.crash(last);
-            site.wait(2000).await;
+            site.sleep(2000).await;
             site.start::<NEW>(last).await;
             site.network.delay(Duration::ZERO..=Duration::from_millis(4));
             let mut count = 0;
