@@ -7,24 +7,20 @@ mod observed;
 mod share;
 mod site;
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use raft_actor::{
-    ClusterId, Groups, NodeId, SerdeMachine, ShardedNode,
+    ClusterId, NodeId, SerdeMachine,
     backup::BackupReader,
-    internal::backups::{Backups, Chosen, Name, Schedule},
+    internal::backups::{Backups, Chosen, Name},
 };
-use raft_actor_testkit::{MemoryGroupStorage, seeds};
+use raft_actor_testkit::seeds;
 
 use self::{
     checks::{Drawn, backups_of, index_of},
     ledger::APPLIED,
     share::Contents,
-    site::{ARCHIVE_INTERVAL, BACKUP_INTERVAL, NODES, Site, config, members},
+    site::{ARCHIVE_INTERVAL, BACKUP_INTERVAL, LedgerSite, NODES},
 };
 use crate::support::{first_seed, simulate};
 
@@ -82,7 +78,7 @@ const FAULTS: [Fault; 19] = {
 };
 
 struct Run {
-    site: Site,
+    site: LedgerSite,
     is_shared: bool,
     drawn: Drawn,
     /// The restored backups so far.
@@ -111,13 +107,12 @@ impl Run {
                 && !backups.problems().iter().any(|it| it.kind.is_alarm())
         };
         let began = site.now();
-        while !site.running.values().all(|it| is_whole(&it.backups)) {
-            let claims =
-                Vec::from_iter(site.running.values().map(|it| (it.backups.archive(), it.backups.problems())));
+        while !site.servers().values().all(is_whole) {
+            let claims = Vec::from_iter(site.servers().values().map(|it| (it.archive(), it.problems())));
             assert!(site.now() - began < 3 * BACKUP_INTERVAL.as_millis() as u64, "no repair: {claims:#?}");
             site.wait(SECOND).await;
         }
-        self.drawn.genesis = site.running[&1].node.membership().await.genesis();
+        self.drawn.genesis = site.replica(1).membership().await.genesis();
     }
 
     async fn episode(&mut self, fault: Fault) {
@@ -185,8 +180,8 @@ impl Run {
     async fn disturb_node(&mut self, fault: Fault, node: u64) {
         match fault {
             Fault::LeaderChange => {
-                for running in self.site.running.values() {
-                    let _ = running.node.transfer_leadership(None).await;
+                for node in self.site.running() {
+                    let _ = self.site.replica(node).transfer_leadership(None).await;
                 }
             }
             Fault::Partition => NODES
@@ -203,7 +198,7 @@ impl Run {
 
     async fn start_all(&mut self) {
         for node in NODES {
-            if !self.site.running.contains_key(&node) {
+            if !self.site.running().contains(&node) {
                 self.site.start(node).await;
             }
         }
@@ -228,7 +223,7 @@ impl Run {
         self.on_shares(|it| {
             (it.is_stalled, it.failure_percent) = (is_down && stalls, 100 * u64::from(is_down))
         });
-        let (nodes, began) = (Vec::from_iter(self.site.running.keys().copied()), self.site.now());
+        let (nodes, began) = (self.site.running(), self.site.now());
         let applied = self.site.stop(&nodes).await;
         assert!(self.site.now() - began < 8000, "the stop has waited for the destination");
         self.on_shares(|it| (it.is_stalled, it.failure_percent) = (false, 0));
@@ -241,9 +236,9 @@ impl Run {
 
     async fn step_clock(&mut self, fault: Fault, node: u64) {
         let (step, began) = (if fault == Fault::Skew { 1000 } else { STEP_MS }, self.site.now());
-        self.site.skews[&node].store([1, -1][self.site.draw(2) as usize] * step as i64, Relaxed);
+        self.site.set_skew(node, [1, -1][self.site.draw(2) as usize] * step as i64);
         self.wait_up_to(20).await;
-        self.site.skews[&node].store(0, Relaxed);
+        self.site.set_skew(node, 0);
         // Only the files of other nodes reveal a wrong clock.
         if fault == Fault::Skew || !self.is_shared {
             self.drawn.skew_ms = self.drawn.skew_ms.max(step);
@@ -277,7 +272,7 @@ fn run(seed: u64) -> BTreeMap<&'static str, u64> {
     simulate(seed, async |simulator| {
         let (has_store, is_shared) = (seed.is_multiple_of(2), !seed.is_multiple_of(3));
         println!("seed {seed}, store: {has_store}, shared: {is_shared}");
-        let site = Site::new(&simulator, has_store, is_shared);
+        let site = LedgerSite::new(&simulator, has_store, is_shared);
         let mut run = Run { site, is_shared, drawn: Drawn::default(), abandoned: Vec::new() };
         run.site.create(None).await;
         run.settle().await;
@@ -308,16 +303,16 @@ fn replay_can_do_what_the_status_claims() {
 fn a_repair_that_fails_raises_the_alarm_until_one_works() {
     APPLIED.take();
     simulate(first_seed(), async |simulator| {
-        let site = Site::new(&simulator, true, true);
+        let site = LedgerSite::new(&simulator, true, true);
         let mut run = Run { site, is_shared: true, drawn: Drawn::default(), abandoned: Vec::new() };
         run.site.create(None).await;
         run.settle().await;
         run.on_shares(|it| (it.files, it.is_read_only) = (BTreeMap::new(), true));
         run.site.wait(ARCHIVE_INTERVAL * 6).await;
-        assert!(run.site.running.values().all(|it| it.backups.archive().unwrap().has_gap));
+        assert!(run.site.servers().values().all(|it| it.archive().unwrap().has_gap));
         run.site.wait(SECOND * 20).await;
-        for running in run.site.running.values() {
-            assert!(running.backups.problems().iter().any(|it| it.kind.name() == "archive_broken"));
+        for backups in run.site.servers().values() {
+            assert!(backups.problems().iter().any(|it| it.kind.name() == "archive_broken"));
         }
         run.on_shares(|it| it.is_read_only = false);
         run.settle().await;
@@ -329,21 +324,19 @@ fn a_repair_that_fails_raises_the_alarm_until_one_works() {
 fn a_slow_listing_ends_the_claim_but_delays_no_upload() {
     APPLIED.take();
     simulate(first_seed(), async |simulator| {
-        let site = Site::new(&simulator, false, true);
+        let site = LedgerSite::new(&simulator, false, true);
         let mut run = Run { site, is_shared: true, drawn: Drawn::default(), abandoned: Vec::new() };
         run.site.create(None).await;
         run.settle().await;
         run.site.clients.are_active.store(true, Relaxed);
         run.on_shares(|it| it.stalls_listings = true);
         run.site.wait(ARCHIVE_INTERVAL * 15).await;
-        for claim in run.site.running.values().map(|it| it.backups.archive().unwrap()) {
+        for claim in run.site.servers().values().map(|it| it.archive().unwrap()) {
             assert!(claim.start_seconds.is_none() && claim.unsaved_seconds <= 3, "{claim:?}");
         }
         run.on_shares(|it| it.stalls_listings = false);
         run.settle().await;
-        assert!(
-            run.site.running.values().all(|it| it.backups.problems().iter().all(|it| it.kind.is_alarm()))
-        );
+        assert!(run.site.servers().values().all(|it| it.problems().iter().all(|it| it.kind.is_alarm())));
     });
 }
 
@@ -351,31 +344,25 @@ fn a_slow_listing_ends_the_claim_but_delays_no_upload() {
 fn shards_keep_their_newest_backups_despite_outages_and_have_no_archive() {
     APPLIED.take();
     simulate(first_seed(), async |simulator| {
-        let site = Site::new(&simulator, false, true);
-        let (share, mut nodes) = (&site.shares[&1], Vec::new());
-        for id in NODES.map(NodeId) {
-            let groups = Groups::new(id, members(), site.network.transport(id), simulator.node("machine"));
-            let builder =
-                ShardedNode::<SerdeMachine<ledger::Ledger<0>>>::builder(&groups, MemoryGroupStorage::new());
-            let node = builder.config(config()).initial_groups(2).shards(4).start().await.unwrap();
-            site.network.attach(id, groups.inbox());
-            let schedule = Schedule::of(&config()).unwrap();
-            nodes.push((
-                node,
-                Backups::start(schedule, (&groups).into(), ClusterId(1), Arc::new(share.clone()), None),
-            ));
+        let site = LedgerSite::new(&simulator, false, true);
+        for node in NODES {
+            let started = site
+                .start_shards::<SerdeMachine<ledger::Ledger<0>>>(node, |it| it.initial_groups(2).shards(4));
+            started.await.unwrap();
+            site.start_backups(node);
         }
+        let share = &site.shares[&1];
         for (percent, stalls) in [(0, false), (100, false), (0, true), (20, false), (0, false)] {
             let mut contents = share.contents().clone();
             (contents.failure_percent, contents.is_stalled) = (percent, stalls);
             *share.contents() = contents;
             site.wait(BACKUP_INTERVAL * 2).await;
-            let is_overdue = nodes[0].1.problems().iter().any(|it| it.kind.name() == "backup_overdue");
+            let is_overdue = site.server(1).problems().iter().any(|it| it.kind.name() == "backup_overdue");
             assert!(percent == 20 || is_overdue == (percent == 100 || stalls), "{percent} {stalls}");
         }
         site.wait(BACKUP_INTERVAL * 2).await;
         let files = share.contents().files.clone();
-        assert!((3..=4).contains(&files.len()) && nodes[0].1.archive().is_none(), "{:?}", files.keys());
+        assert!((3..=4).contains(&files.len()) && site.server(1).archive().is_none(), "{:?}", files.keys());
         for (name, bytes) in files {
             let reader = BackupReader::new(&bytes[..]).unwrap();
             assert!(Name::parse(&name).is_some() && reader.shards() == Some(4) && reader.verify().is_ok());

@@ -1,7 +1,6 @@
 //! State machines, clusters and storages that several test modules use.
 
 mod mixed_cluster;
-mod skewed;
 mod test_node;
 
 use std::{collections::BTreeMap, io, sync::Arc};
@@ -22,7 +21,6 @@ use raft_actor_testkit::{Cluster, MemoryLog, MemorySnapshots, Network, SimNode, 
 
 pub(crate) use self::{
     mixed_cluster::MixedCluster,
-    skewed::Skewed,
     test_node::{Gate, TestNode},
 };
 

@@ -15,7 +15,7 @@ use raft_actor::{
 use super::{
     ledger::{APPLIED, Applied},
     share::{OUTAGE, Share},
-    site::{NODES, Site},
+    site::{LedgerSite, NODES},
 };
 
 /// What a run has drawn in the present history.
@@ -53,7 +53,7 @@ pub(super) fn index_of(name: &impl ToString) -> u64 {
 
 /// Fails unless a replay that succeeds applies exactly the committed commands after its backup.
 pub(super) async fn replay(
-    site: &Site,
+    site: &LedgerSite,
     share: &Share,
     from: Option<Name>,
     target: Target,
@@ -88,9 +88,9 @@ impl Drawn {
     }
 
     /// What a node claims, a replay of its destination can do.
-    pub(super) async fn check_claims(&mut self, site: &Site) {
-        for (node, running) in &site.running {
-            let (claim, share) = (running.backups.archive().unwrap(), site.shares[node].copy());
+    pub(super) async fn check_claims(&mut self, site: &LedgerSite) {
+        for (node, backups) in &site.servers() {
+            let (claim, share) = (backups.archive().unwrap(), site.shares[node].copy());
             let Some(start) = claim.start_seconds else {
                 self.count("no claim");
                 continue;
@@ -109,7 +109,7 @@ impl Drawn {
         }
     }
 
-    async fn check_time(&mut self, site: &Site, share: &Share, from: Name, time: u64) {
+    async fn check_time(&mut self, site: &LedgerSite, share: &Share, from: Name, time: u64) {
         let covers = |windows: &[RangeInclusive<u64>]| windows.iter().any(|it| it.contains(&time));
         let last = match replay(site, share, Some(from), Target::Time(time)).await {
             Ok(playback) => last_of(&playback),
@@ -135,7 +135,7 @@ impl Drawn {
     }
 
     /// A failed call or a revoked key gives neither a gap, nor damage, nor another advice of `init`.
-    async fn check_outage(&mut self, site: &Site, share: &Share, from: Name, target: Target) {
+    async fn check_outage(&mut self, site: &LedgerSite, share: &Share, from: Name, target: Target) {
         let (intact, failing) = (share.copy(), share.copy());
         replay(site, &intact, Some(from), target).await.unwrap();
         let call = Some(1 + site.draw(intact.contents().calls));
@@ -156,7 +156,7 @@ impl Drawn {
     }
 
     /// A node that has stopped cleanly has archived all that it has applied. Together, all have every write.
-    pub(super) async fn check_stop(&mut self, site: &Site, nodes: &[u64], applied: &[u64]) {
+    pub(super) async fn check_stop(&mut self, site: &LedgerSite, nodes: &[u64], applied: &[u64]) {
         let mut end = 0;
         for (node, applied) in nodes.iter().zip(applied) {
             let share = site.shares[node].copy();
@@ -173,7 +173,11 @@ impl Drawn {
     }
 
     /// Acts as an operator after the loss of all machines. Returns the file for the next cluster.
-    pub(super) async fn check_restore(&mut self, site: &Site, abandoned: &[Chosen]) -> (Chosen, Vec<u8>) {
+    pub(super) async fn check_restore(
+        &mut self,
+        site: &LedgerSite,
+        abandoned: &[Chosen],
+    ) -> (Chosen, Vec<u8>) {
         let (mut all, mut ends) = (Overview::default(), Vec::new());
         for (node, share) in &site.shares {
             let (share, from) = (share.copy(), backups_of(share, self.genesis).pop());
@@ -207,7 +211,7 @@ impl Drawn {
     }
 
     /// No replay takes another history for the only one, even if this one has lost its backups.
-    async fn check_choice(&mut self, site: &Site, share: &Share) {
+    async fn check_choice(&mut self, site: &LedgerSite, share: &Share) {
         let (share, own) = (share.copy(), backups_of(share, self.genesis));
         own.iter().for_each(|name| drop(share.contents().files.insert(name.to_string(), "".into())));
         let refusal = Archive::open(share.files(), None, false, site.now() / 1000).await.err();
@@ -221,7 +225,7 @@ impl Drawn {
 }
 
 /// Does what `replay --out` does.
-fn save(site: &Site, mut playback: Playback) -> (Chosen, Vec<u8>) {
+fn save(site: &LedgerSite, mut playback: Playback) -> (Chosen, Vec<u8>) {
     let snapshot = SnapshotMeta { id: site.runtime.random() | 1, ..playback.replayer.contained().clone() };
     let (header, mut file) =
         (Header { cluster_id: playback.cluster, node_id: NodeId(1), snapshot }, Vec::new());

@@ -5,26 +5,29 @@ use std::{
     path::PathBuf,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, AtomicI64, Ordering::Relaxed},
+        atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use raft_actor::{
-    BatchStateMachine, ClusterId, Config, Membership, Node, NodeId, SerdeMachine, Sessions, ShutdownOutcome,
+    BatchStateMachine, ClusterId, Config, Membership, NodeId, SerdeMachine, Sessions, ShutdownOutcome,
     internal::{
         KeyedRequest,
         backups::{Backups, Schedule},
         offline::{Replayer, replayer},
     },
-    node::AnyNode,
-    runtime::{Affinity, SharedRuntime, sleep},
+    runtime::{Affinity, Runtime, sleep},
 };
-use raft_actor_testkit::{MemoryLog, MemorySnapshots, Network, SimRuntime, simulation::Disk};
+use raft_actor_testkit::{
+    SimRuntime,
+    internal::site::{Site, Volume},
+    simulation::Disk,
+};
 use raft_storage_file::{simulation::SimulatedStorage, store::StoreMachine};
 
 use super::{ledger::Ledger, observed::Observed, share::Share};
-use crate::support::{Machines, Skewed};
+use crate::support::deref_to_site;
 
 pub(super) const NODES: [u64; 3] = [1, 2, 3];
 pub(super) const ARCHIVE_INTERVAL: Duration = Duration::from_secs(2);
@@ -37,26 +40,18 @@ pub(super) struct Clients {
     pub(super) writes: Mutex<Vec<(u64, Option<u64>)>>,
 }
 
-pub(super) struct Running {
-    pub(super) node: Arc<dyn AnyNode>,
-    pub(super) backups: Backups,
-}
-
-pub(super) struct Site {
-    pub(super) runtime: SharedRuntime,
-    pub(super) network: Network,
+pub(super) struct LedgerSite {
+    site: Site<Backups>,
     pub(super) has_store: bool,
     pub(super) cluster: ClusterId,
     /// The build with which nodes start.
     pub(super) build: u8,
     /// All nodes can have the same one.
     pub(super) shares: BTreeMap<u64, Share>,
-    pub(super) skews: BTreeMap<u64, Arc<AtomicI64>>,
     pub(super) clients: Arc<Clients>,
-    pub(super) running: BTreeMap<u64, Running>,
-    machines: Machines,
-    disks: BTreeMap<u64, (MemoryLog, MemorySnapshots, Arc<SimulatedStorage>)>,
 }
+
+deref_to_site!(LedgerSite, Backups);
 
 pub(super) fn config() -> Config {
     let mut config = Config::default();
@@ -67,33 +62,17 @@ pub(super) fn config() -> Config {
     config
 }
 
-pub(super) fn members() -> [(NodeId, String); 3] {
-    NODES.map(|node| (NodeId(node), Network::address(NodeId(node))))
-}
-
-fn store<const BUILD: u8>(node: u64, files: &SimulatedStorage) -> Observed<BUILD> {
+fn store<const BUILD: u8>(node: u64, files: &dyn Disk) -> Observed<BUILD> {
     Observed(StoreMachine::on_simulated_disk(NodeId(node), files).unwrap())
 }
 
-impl Site {
-    pub(super) fn new(simulator: &Arc<SimRuntime>, has_store: bool, is_shared: bool) -> Site {
-        let runtime: SharedRuntime = Arc::new(simulator.node("network"));
-        let common = Share::new(&runtime);
-        Site {
-            network: Network::new(runtime.clone(), simulator.seed()),
-            has_store,
-            cluster: ClusterId(1),
-            build: 0,
-            shares: NODES
-                .map(|it| (it, if is_shared { common.clone() } else { Share::new(&runtime) }))
-                .into(),
-            skews: NODES.map(|node| (node, Arc::default())).into(),
-            clients: Arc::default(),
-            running: BTreeMap::new(),
-            machines: Machines::new(simulator),
-            disks: BTreeMap::new(),
-            runtime,
-        }
+impl LedgerSite {
+    pub(super) fn new(simulator: &SimRuntime, has_store: bool, is_shared: bool) -> LedgerSite {
+        let site = Site::new(simulator, 3, config());
+        let common = Share::new(&site.runtime);
+        let shares = NODES.map(|it| (it, if is_shared { common.clone() } else { Share::new(&site.runtime) }));
+        let clients = Arc::default();
+        LedgerSite { site, has_store, cluster: ClusterId(1), build: 0, shares: shares.into(), clients }
     }
 
     /// Returns the true time, in milliseconds since 1970.
@@ -110,31 +89,24 @@ impl Site {
     }
 
     /// Replaces all disks, and creates a cluster as `init` does.
-    pub(super) async fn create(&mut self, backup: Option<PathBuf>) {
-        self.disks.clear();
-        let mut all = Membership::new(members()).unwrap();
+    pub(super) async fn create(&self, backup: Option<PathBuf>) {
+        let mut all = Membership::new(self.machine(1).members.clone()).unwrap();
         for node in NODES {
+            self.lose_disk(node);
+            self.machine(node).join = true;
             self.start(node).await;
-            all = all.with_incarnation(NodeId(node), self.running[&node].node.status().await.incarnation);
+            all = all.with_incarnation(NodeId(node), self.status(node).await.incarnation);
         }
-        assert_eq!(self.running[&1].node.found_cluster(all, backup).await, Ok(true));
+        assert_eq!(self.replica(1).found_cluster(all, backup).await, Ok(true));
     }
 
-    pub(super) async fn start(&mut self, node: u64) {
-        let incarnation = self.runtime.random() | 1;
-        let new = || {
-            (
-                MemoryLog::new().with_incarnation(incarnation),
-                MemorySnapshots::new(),
-                Arc::new(SimulatedStorage::new(0)),
-            )
-        };
-        let files = self.disks.entry(node).or_insert_with(new).2.clone();
+    pub(super) async fn start(&self, node: u64) {
+        let files = self.machine(node).store.clone().expect("`create` gives each machine a disk");
         match (self.has_store, self.build) {
             (false, 0) => self.start_with(node, SerdeMachine::<Ledger<0>>::default()).await,
             (false, _) => self.start_with(node, SerdeMachine::<Ledger<1>>::default()).await,
-            (true, 0) => self.start_with(node, store::<0>(node, &files)).await,
-            (true, _) => self.start_with(node, store::<1>(node, &files)).await,
+            (true, 0) => self.start_with(node, store::<0>(node, &*files)).await,
+            (true, _) => self.start_with(node, store::<1>(node, &*files)).await,
         }
     }
 
@@ -149,17 +121,15 @@ impl Site {
         replayer.unwrap()
     }
 
-    async fn start_with<M: BatchStateMachine<Command = u64, Output = u64>>(&mut self, number: u64, state: M) {
-        let (id, (log, snapshots, _)) = (NodeId(number), self.disks[&number].clone());
-        let machine: SharedRuntime = Arc::new(Skewed(self.machines.boot(id), self.skews[&number].clone()));
-        let builder = Node::builder(id, Sessions::new(state)).members(members()).join().config(config());
-        let builder = builder.storage(log).snapshots(snapshots).transport(self.network.transport(id));
-        let node = builder.runtime(machine.clone()).start().await.unwrap();
-        self.network.attach(id, node.inbox());
-        let share = Arc::new(self.shares[&number].clone());
-        let backups =
-            Backups::start(Schedule::of(&config()).unwrap(), (&node).into(), self.cluster, share, None);
-        self.running.insert(number, Running { node: (&node).into(), backups });
+    /// Starts the backups of a running host.
+    pub(super) fn start_backups(&self, node: u64) {
+        let (schedule, share) = (Schedule::of(&config()).unwrap(), Arc::new(self.shares[&node].clone()));
+        self.keep(node, Backups::start(schedule, self.host(node), self.cluster, share, None));
+    }
+
+    async fn start_with<M: BatchStateMachine<Command = u64, Output = u64>>(&self, number: u64, state: M) {
+        let node = self.site.start(number, Sessions::new(state)).await;
+        self.start_backups(number);
         let (clients, clock) = (self.clients.clone(), self.runtime.clone());
         let client = async move {
             let now = || clock.unix_time().as_millis() as u64;
@@ -176,28 +146,22 @@ impl Site {
                 }
             }
         };
-        machine.spawn("client", Affinity::Any, Box::pin(client));
+        self.tasks(number).spawn("client", Affinity::Any, Box::pin(client));
     }
 
-    pub(super) fn crash(&mut self, node: u64) {
-        self.disks[&node].2.cut_power(1);
-        self.machines.crash(NodeId(node));
-        self.network.detach(NodeId(node));
-        self.running.remove(&node);
-    }
-
-    pub(super) fn lose_disk(&mut self, node: u64) {
+    pub(super) fn lose_disk(&self, node: u64) {
         self.crash(node);
-        self.disks.remove(&node);
+        let mut machine = self.machine(node);
+        machine.volume = Volume::with_incarnations(self.runtime.clone());
+        machine.store = Some(Arc::new(SimulatedStorage::new(0)));
     }
 
     /// Stops these nodes at once, as their servers do. Returns the last entry that each has applied.
-    pub(super) async fn stop(&mut self, nodes: &[u64]) -> Vec<u64> {
+    pub(super) async fn stop(&self, nodes: &[u64]) -> Vec<u64> {
         let stop = async |node: &u64| {
-            let Running { node, backups } = &self.running[node];
-            backups.note_time().await;
-            assert_eq!(node.shutdown().await, ShutdownOutcome::Clean);
-            node.status().await.applied_index.0
+            self.server(*node).note_time().await;
+            assert_eq!(self.host(*node).shutdown().await, ShutdownOutcome::Clean);
+            self.status(*node).await.applied_index.0
         };
         let applied = futures_util::future::join_all(nodes.iter().map(stop)).await;
         nodes.iter().for_each(|node| self.crash(*node));
