@@ -10,13 +10,10 @@ use raft_actor::{
     state_machine::Records,
     types::ClusterId,
 };
-use raft_actor_testkit::Network;
+use raft_actor_testkit::internal::site::Site;
 
 use super::shapes::{Shape, Shelf, shapes};
-use crate::{
-    shards::cluster::{Cluster, NODES},
-    support::{TestCluster, simulate},
-};
+use crate::support::{TestCluster, simulate};
 
 type Machine = Sessions<SerdeMachine<Shelf>>;
 
@@ -76,16 +73,10 @@ fn values_survive_forwarding_retries_snapshots_and_backups() {
 #[test]
 fn values_survive_shard_forwarding_and_moves() {
     simulate(1, async |simulator| {
-        let cluster = Cluster::new(&simulator);
+        let cluster: Site = Site::new(&simulator, 5, Config::default());
         let mut nodes = Vec::new();
-        for id in NODES {
-            let addresses = NODES.map(|node| (node, Network::address(node)));
-            let machine = &cluster.machines[&id];
-            let groups =
-                raft_actor::Groups::new(id, addresses, cluster.network.transport(id), machine.tasks.clone());
-            let builder = raft_actor::ShardedNode::<SerdeMachine<Shelf>>::builder(&groups, machine.clone());
-            nodes.push(builder.initial_groups(1).shards(2).start().await.unwrap());
-            cluster.network.attach(id, groups.inbox());
+        for id in 1..=5 {
+            nodes.push(cluster.start_shards::<SerdeMachine<Shelf>>(id, |it| it.shards(2)).await.unwrap());
         }
         let move_to = async |group: u32, member: u64| {
             let join = MapChange::Join { group: GroupId(group), members: [NodeId(member)].into() };

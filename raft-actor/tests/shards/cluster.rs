@@ -3,10 +3,8 @@
 use std::{
     collections::BTreeMap,
     future::pending,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
+    rc::Rc,
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -16,9 +14,10 @@ use raft_actor::{
     Role, ShardClient, ShardId, Sharded, ShardedNode, Status, WriteError,
     client::{Connection, WriteAnswer},
     entry::{Entries, LogState, LogWrite},
+    internal::host::HostBuilder,
     message::{Envelope, Message},
     node::AnyNode,
-    runtime::{Affinity, Runtime, SharedRuntime, sleep, timeout},
+    runtime::{Affinity, Runtime, timeout},
     sessions::SessionCommand,
     shards::{MAP_GROUP, MapChange, ShardMap},
     storage::{Erasure, GroupDamage, GroupStorage, LogStorage, StorageError, Storages},
@@ -27,25 +26,28 @@ use raft_actor::{
 };
 use raft_actor_testkit::{
     Network, SimNode, SimRuntime,
+    internal::site::{Logs, Site},
     simulation::{Disk, MemoryDisk},
 };
 use tokio::sync::oneshot;
 
 use super::counters::{APPLIED, Command, Counters};
-use crate::housekeeping::{Pauses, Slow};
+use crate::{
+    housekeeping::{Pauses, Slow},
+    support::deref_to_site,
+};
 
 pub(crate) const NODES: [NodeId; 5] = [NodeId(1), NodeId(2), NodeId(3), NodeId(4), NodeId(5)];
 pub(super) const SHARDS: u32 = 8;
 
 pub(crate) struct Cluster {
-    pub(super) runtime: SharedRuntime,
-    pub(crate) network: Network,
+    site: Site,
     pub(crate) machines: BTreeMap<NodeId, Machine>,
-    config: Mutex<Config>,
     pub(super) shards: u32,
-    /// If this is set, the housekeeping of a large state takes time.
-    pub(super) pauses: Option<Pauses>,
+    pub(super) pauses: Pauses,
 }
+
+deref_to_site!(Cluster, ());
 
 #[derive(Clone)]
 pub(crate) struct Machine {
@@ -54,15 +56,7 @@ pub(crate) struct Machine {
     pub(super) disks: Arc<Mutex<BTreeMap<GroupId, MemoryDisk>>>,
     /// The group whose log completes no write.
     pub(super) hanging_log: Arc<Mutex<Option<GroupId>>>,
-    joins: Arc<AtomicBool>,
-    groups: Arc<Mutex<Option<Groups>>>,
-    process: Arc<Mutex<Option<Process>>>,
-}
-
-#[derive(Clone)]
-pub(super) struct Process {
-    pub(super) groups: Groups,
-    pub(super) node: ShardedNode<Counters>,
+    process: Arc<Mutex<Option<ShardedNode<Counters>>>>,
 }
 
 impl GroupStorage for Machine {
@@ -100,7 +94,7 @@ impl GroupStorage for Machine {
 
 impl Machine {
     /// Runs a call in the process of this machine. Returns `None` if the process is down or crashes.
-    pub(super) async fn call<F>(&self, call: impl FnOnce(Process) -> F) -> Option<F::Output>
+    pub(super) async fn call<F>(&self, call: impl FnOnce(ShardedNode<Counters>) -> F) -> Option<F::Output>
     where
         F: Future<Output: Send> + Send + 'static,
     {
@@ -125,34 +119,32 @@ impl Cluster {
     /// Creates the machines without starting their nodes.
     pub(crate) fn new(simulator: &SimRuntime) -> Cluster {
         APPLIED.take();
-        let runtime: SharedRuntime = Arc::new(simulator.node("clients and network"));
-        let machines = NODES.map(|id| {
-            let tasks = simulator.node(&format!("machine {id}"));
-            let (disks, hanging_log, joins, groups, process) = Default::default();
-            (id, Machine { id, tasks, disks, hanging_log, joins, groups, process })
-        });
-        let network = Network::new(runtime.clone(), simulator.seed());
         // With these limits, each shard moves in several parts, and snapshots catch it in every stage.
         let mut config = Config::default();
         (config.command_bytes_max, config.snapshot_entries, config.trailing_entries) = (128, 15, 5);
-        Cluster {
-            runtime,
-            network,
-            machines: machines.into(),
-            config: Mutex::new(config),
-            shards: SHARDS,
-            pauses: None,
-        }
+        let site = Site::new(simulator, NODES.len() as u64, config);
+        let machines = NODES.map(|id| {
+            let (disks, hanging_log, process) = Default::default();
+            let machine = Machine { id, tasks: site.tasks(id.0), disks, hanging_log, process };
+            site.machine(id.0).logs = Logs::Custom(Arc::new(machine.clone()));
+            (id, machine)
+        });
+        Cluster { site, machines: machines.into(), shards: SHARDS, pauses: Pauses::default() }
     }
 
-    /// Changes the settings of the nodes that start from now on.
-    pub(super) fn configure(&self, change: impl FnOnce(&mut Config)) {
-        change(&mut self.config.lock().unwrap());
+    /// Makes the housekeeping of a large state take time, and notes it in `pauses`.
+    pub(super) fn slow_down_housekeeping(&self) {
+        let pauses = self.pauses.clone();
+        let adapt = Rc::new(move |host: HostBuilder| HostBuilder {
+            runtime: Arc::new(Slow(host.runtime, host.id, pauses.clone())),
+            ..host
+        });
+        self.change_machines(|machine| machine.adapt = Some(adapt.clone()));
     }
 
     /// Returns the groups of a node with any application.
     pub(super) fn groups(&self, id: u64) -> Groups {
-        self.machines[&NodeId(id)].groups.lock().unwrap().clone().expect("the process runs")
+        self.host(id).groups().expect("shards have groups").clone()
     }
 
     /// Makes a node the leader of a group.
@@ -172,42 +164,29 @@ impl Cluster {
     }
 
     pub(super) async fn restart(&self, id: NodeId) {
-        let (groups, node) = self.restart_as(id).await;
-        *self.machines[&id].process.lock().unwrap() = Some(Process { groups, node });
+        let node = self.restart_as(id).await;
+        *self.machines[&id].process.lock().unwrap() = Some(node);
     }
 
     /// Restarts a machine with any application.
-    pub(super) async fn restart_as<S: Sharded>(&self, id: NodeId) -> (Groups, ShardedNode<S>) {
+    pub(super) async fn restart_as<S: Sharded>(&self, id: NodeId) -> ShardedNode<S> {
         self.crash(id);
-        let machine = &self.machines[&id];
-        machine.disks.lock().unwrap().values().for_each(Disk::end_faults);
-        let addresses = NODES.map(|node| (node, Network::address(node)));
-        let (transport, tasks) = (self.network.transport(id), machine.tasks.clone());
-        let groups = match self.pauses.clone() {
-            Some(pauses) => Groups::new(id, addresses, transport, Slow(Arc::new(tasks), id, pauses)),
-            None => Groups::new(id, addresses, transport, tasks),
-        };
-        let config = self.config.lock().unwrap().clone();
-        let builder = ShardedNode::builder(&groups, machine.clone()).config(config);
-        let builder = builder.joins(machine.joins.load(Ordering::Relaxed));
-        let node = builder.initial_groups(2).shards(self.shards).start().await.expect("the node starts");
-        self.network.attach(id, groups.inbox());
-        *machine.groups.lock().unwrap() = Some(groups.clone());
-        (groups, node)
+        self.machines[&id].disks.lock().unwrap().values().for_each(Disk::end_faults);
+        self.start_shards(id.0, |it| it.initial_groups(2).shards(self.shards)).await.expect("the node starts")
     }
 
     /// Restarts a machine with an empty disk, as a node that joins.
     pub(super) async fn lose_disk(&self, id: NodeId) {
         self.crash(id);
         self.machines[&id].disks.lock().unwrap().clear();
-        self.machines[&id].joins.store(true, Ordering::Relaxed);
+        self.machine(id.0).join = true;
         self.restart(id).await;
     }
 
     /// Returns the status of a group's leader, with its replica.
     pub(super) async fn leader(&self, group: GroupId) -> Option<(Status, Arc<dyn AnyNode>)> {
         for id in NODES {
-            let Some(replica) = self.process(id.0).groups.nodes().remove(&group) else { continue };
+            let Some(replica) = self.groups(id.0).nodes().remove(&group) else { continue };
             let status = replica.status().await;
             if status.role == Role::Leader {
                 return Some((status, replica));
@@ -250,20 +229,12 @@ impl Cluster {
     }
 
     pub(super) fn crash(&self, id: NodeId) {
-        let machine = &self.machines[&id];
-        self.network.detach(id);
-        machine.tasks.crash();
-        machine.tasks.resume();
-        machine.process.lock().unwrap().take();
-        machine.groups.lock().unwrap().take();
-    }
-
-    pub(super) fn process(&self, id: u64) -> Process {
-        self.machines[&NodeId(id)].process.lock().unwrap().clone().expect("the process runs")
+        self.site.crash(id.0);
+        self.machines[&id].process.lock().unwrap().take();
     }
 
     pub(super) fn node(&self, id: u64) -> ShardedNode<Counters> {
-        self.process(id).node
+        self.machines[&NodeId(id)].process.lock().unwrap().clone().expect("the process runs")
     }
 
     pub(super) fn client(&self, config: ClientConfig) -> ShardClient<Counters> {
@@ -296,14 +267,10 @@ impl Cluster {
     }
 
     async fn print_replicas(&self) {
-        for machine in self.machines.values() {
-            let statuses = machine.call(|process| async move { process.groups.status().await }).await;
+        for id in self.running() {
+            let statuses = timeout(&self.runtime, Duration::from_secs(1), self.groups(id).status()).await;
             statuses.iter().flatten().for_each(|(group, status)| println!("group {group}: {status:?}"));
         }
-    }
-
-    pub(crate) async fn sleep(&self, milliseconds: u64) {
-        sleep(&self.runtime, Duration::from_millis(milliseconds)).await;
     }
 }
 
@@ -384,14 +351,13 @@ impl Connection<Counters> for Remote {
 
     async fn write(&self, command: SessionCommand<Command>) -> WriteAnswer<Counters> {
         let shard = self.1;
-        let write = self.0.call(|process| async move { process.node.write_to(shard, command).await });
+        let write = self.0.call(|node| async move { node.write_to(shard, command).await });
         write.await.unwrap_or(Err(WriteError::Unknown))
     }
 
     async fn query(&self, consistency: Consistency, key: Option<u8>) -> Result<Counters, ReadError> {
         let shard = self.1;
-        let query =
-            self.0.call(|process| async move { process.node.query_in(shard, consistency, key).await });
+        let query = self.0.call(|node| async move { node.query_in(shard, consistency, key).await });
         query.await.unwrap_or(Err(ReadError::TimedOut))
     }
 }

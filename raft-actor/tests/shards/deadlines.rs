@@ -23,10 +23,10 @@ fn the_status_shows_the_backlog_and_the_slow_fire_of_a_shard_while_they_last() {
         cluster.sleep(20_000).await;
         MACHINES.set(cluster.machines.values().map(|it| it.tasks.clone()).collect());
         check_backlogs(async |command, milliseconds| {
-            nodes[0].1.write(command).await.unwrap();
+            nodes[0].write(command).await.unwrap();
             cluster.sleep(milliseconds).await;
             let mut statuses = Vec::new();
-            for replica in nodes.iter().flat_map(|(groups, _)| groups.nodes().into_values()) {
+            for replica in NODES.iter().flat_map(|id| cluster.groups(id.0).nodes().into_values()) {
                 statuses.push(replica.status().await);
             }
             statuses

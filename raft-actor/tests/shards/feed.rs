@@ -44,7 +44,7 @@ impl Test {
     }
 
     async fn restart(&mut self, id: u64) {
-        let (_, node) = self.cluster.restart_as::<Machine>(NodeId(id)).await;
+        let node = self.cluster.restart_as::<Machine>(NodeId(id)).await;
         node.deliver("hook", Command::Delivered, send_to(&self.receiver));
         self.nodes.insert(id, node);
     }
@@ -136,7 +136,7 @@ fn many_receivers_that_fail_slowly_delay_a_healthy_shard_only_once() {
         let (healthy, delivered) = (shard_of(&[0], 512), Arc::new(Mutex::new(0)));
         let mut nodes = Vec::new();
         for id in NODES {
-            let (_, node) = cluster.restart_as::<Machine>(id).await;
+            let node = cluster.restart_as::<Machine>(id).await;
             nodes.push(node);
         }
         cluster.sleep(15_000).await;

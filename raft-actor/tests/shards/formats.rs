@@ -229,7 +229,7 @@ fn if_no_member_can_read_a_shard_the_leader_stays_and_rejects_only_its_writes() 
 
         // A follower that can read the shard forwards a write, but misses each transfer of leadership.
         let follower = before.leader.unwrap().0 % 3 + 1;
-        let (_, follower_node) = cluster.restart_as::<TooEarly>(NodeId(follower)).await;
+        let follower_node = cluster.restart_as::<TooEarly>(NodeId(follower)).await;
         cluster.intercept(follower, |message| {
             if let Message::TimeoutNow(_) = message {
                 lose(message);

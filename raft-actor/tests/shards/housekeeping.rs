@@ -62,15 +62,15 @@ async fn start_with_voters<const CLONES: bool>(
     simulator: &SimRuntime,
     voters: u64,
 ) -> (Cluster, Nodes<CLONES>, GroupId) {
-    let mut cluster = Cluster::new(simulator);
-    cluster.pauses = Some(Default::default());
+    let cluster = Cluster::new(simulator);
+    cluster.slow_down_housekeeping();
     cluster.network.delay(Duration::from_millis(1)..=Duration::from_millis(5));
     cluster.configure(|config| {
         (config.large_state_bytes, config.digest_interval) = (3000, Duration::ZERO);
         (config.snapshot_entries, config.trailing_entries) = (10_000, 1000);
         (config.voters, config.self_repair) = (voters, voters > 0);
     });
-    let nodes: Nodes<CLONES> = join_all(NODES.map(async |id| cluster.restart_as(id).await.1)).await;
+    let nodes: Nodes<CLONES> = join_all(NODES.map(async |id| cluster.restart_as(id).await)).await;
     cluster.sleep(5000).await;
     nodes[0].write((0, 20_000)).await.unwrap();
     let group = nodes[0].map().await.unwrap().shards[shard_of(&[0], SHARDS).0 as usize].group;
@@ -102,7 +102,7 @@ async fn snapshots_under_load<const CLONES: bool>(simulator: &SimRuntime) -> (us
         taken.len()
     };
     let replicas = join(snapshots, join_all(clients)).await.0;
-    let pauses = cluster.pauses.as_ref().unwrap().lock().unwrap().len();
+    let pauses = cluster.pauses.lock().unwrap().len();
     (replicas - pauses, pauses)
 }
 

@@ -103,7 +103,7 @@ fn the_same_holds_in_a_shard_through_any_node() {
                 (Cluster::new(&simulator), Vec::<BankNode>::new(), Cell::new(0));
             cluster.configure(configure);
             for id in NODES {
-                nodes.push(cluster.restart_as(id).await.1);
+                nodes.push(cluster.restart_as(id).await);
             }
             cluster.sleep(3000).await;
             let write = async |number: u64, request| {
@@ -121,7 +121,7 @@ fn the_claims_of_a_busy_user_leave_the_reserve_of_a_hot_shard_free() {
         let (cluster, mut nodes) = (Cluster::new(&simulator), Vec::<BankNode>::new());
         cluster.configure(configure);
         for id in NODES {
-            nodes.push(cluster.restart_as(id).await.1);
+            nodes.push(cluster.restart_as(id).await);
         }
         cluster.sleep(3000).await;
         let is_applied = async |user, number, account: String| {
@@ -146,7 +146,7 @@ fn the_keys_of_all_shards_share_the_budget_of_their_node() {
             config.idempotency_node_keys_max = Some(160);
         });
         for id in NODES {
-            nodes.push(cluster.restart_as(id).await.1);
+            nodes.push(cluster.restart_as(id).await);
         }
         cluster.sleep(3000).await;
         let is_applied = async |user: u8, number: u64, account: u64| {

@@ -165,7 +165,7 @@ fn a_shard_that_has_left_and_returned_in_the_lost_entries_continues() {
 /// Starts node 4, and crashes it after each entry of group 3 that follows its election.
 async fn crash_after_each_entry(cluster: &Cluster, mut start_index: LogIndex) {
     cluster.network.delay(Duration::from_millis(2)..=Duration::from_millis(10));
-    cluster.machines[&NodeId(4)].tasks.set_work_time(Duration::from_millis(3)..=Duration::from_millis(3));
+    cluster.tasks(4).set_work_time(Duration::from_millis(3)..=Duration::from_millis(3));
     cluster.restart(NodeId(4)).await;
     let applied = async || match cluster.groups(4).nodes().get(&GROUP) {
         Some(replica) => replica.status().await.applied_index,

@@ -174,7 +174,7 @@ fn a_data_group_digests_its_shards_and_reads_their_snapshots_back() {
             let (leader, _) = cluster.leader(GroupId(2)).await.unwrap();
             let digest = *leader.digests.last().unwrap();
             for member in leader.membership.nodes() {
-                let status = cluster.process(member.0).groups.nodes()[&GroupId(2)].status().await;
+                let status = cluster.groups(member.0).nodes()[&GroupId(2)].status().await;
                 assert_eq!(status.digests.last(), Some(&digest));
             }
             hashes.push(digest.value.hash);
@@ -289,7 +289,7 @@ fn a_move_over_slow_links_causes_no_election() {
             nodes.push(cluster.restart_as::<SerdeMachine<Blobs>>(id).await);
         }
         cluster.sleep(5000).await;
-        let (groups, node) = &nodes[0];
+        let (groups, node) = (cluster.groups(1), &nodes[0]);
         node.write(vec![0; 1 << 20].into()).await.unwrap();
         let terms = async || Vec::from_iter(groups.status().await.into_values().map(|it| it.term));
         let before = terms().await;

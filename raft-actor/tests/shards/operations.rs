@@ -64,7 +64,7 @@ fn a_group_that_has_left_is_deleted_even_on_a_node_that_was_down() {
         cluster.restart(NodeId(5)).await;
         cluster.sleep(5000).await;
         for (id, machine) in &cluster.machines {
-            let groups = cluster.process(id.0).groups;
+            let groups = cluster.groups(id.0);
             assert!(groups.status().await.keys().eq(&[GroupId(0), GroupId(2)]));
             assert!(machine.disks.lock().unwrap().keys().eq(&[GroupId(0), GroupId(2)]));
             assert_eq!(groups.shutdown().await, ShutdownOutcome::Clean);
@@ -146,7 +146,7 @@ fn a_node_that_stops_finishes_a_forwarded_write_that_is_slow_to_apply() {
         cluster.sleep(2000).await;
         cluster.elect(3, 2).await;
         assert_eq!(cluster.node(1).write(Increment(0)).await, Ok(1));
-        let (machine, slow) = (&cluster.machines[&NodeId(2)].tasks, Duration::from_millis(2000));
+        let (machine, slow) = (&cluster.tasks(2), Duration::from_millis(2000));
         machine.set_work_time(slow..=slow);
         let write = async { cluster.node(1).write(Increment(0)).await };
         let stop = async {
@@ -164,7 +164,7 @@ fn a_node_starts_and_stops_a_group_when_the_members_change() {
         let cluster = Cluster::start(&simulator).await;
         concentrate(&cluster, &[2]).await;
         assert_eq!(cluster.node(1).write(Increment(7)).await, Ok(1));
-        let replica = cluster.process(2).groups.nodes()[&GroupId(3)].clone();
+        let replica = cluster.groups(2).nodes()[&GroupId(3)].clone();
         let add = MembershipChange::new().add_learner(NodeId(4), Network::address(NodeId(4)));
         for change in [add, MembershipChange::new().promote(NodeId(4)).remove(NodeId(2))] {
             replica.change_membership(change).await.unwrap();
@@ -261,7 +261,7 @@ fn a_group_that_has_no_members_in_the_map_returns_with_its_data() {
         let group = &cluster.settled().await.groups[&GroupId(3)];
         assert_eq!(group.members, before.groups[&GroupId(3)].members);
         assert!(group.members_index > Some(LogIndex(0)), "the group has reported its members");
-        assert!(cluster.process(1).groups.nodes().keys().eq(&[MAP_GROUP]));
+        assert!(cluster.groups(1).nodes().keys().eq(&[MAP_GROUP]));
     });
 }
 
@@ -293,7 +293,7 @@ fn without_self_repair_a_node_stops_if_a_group_cannot_start() {
         let disks = &cluster.machines[&NodeId(5)].disks;
         disks.lock().unwrap().entry(GroupId(3)).or_default().inject(DiskFault::Full, 0);
         cluster.node(1).change(join(3, &[])).await.unwrap();
-        let reason = cluster.process(5).groups.stopped().await.unwrap();
+        let reason = cluster.groups(5).stopped().await.unwrap();
         assert!(reason.contains("cannot start group 3"), "{reason}");
         assert_eq!(cluster.settled().await.groups.len(), 3);
     });
@@ -307,7 +307,7 @@ fn a_new_group_starts_when_there_is_space() {
         assert!(NODES.iter().all(|id| disk_of(*id).inject(DiskFault::NoSpace, 0)));
         cluster.node(1).change(join(3, &[])).await.unwrap();
         cluster.sleep(20_000).await;
-        assert!((1..=5).all(|id| cluster.process(id).groups.nodes().keys().max() < Some(&GroupId(3))));
+        assert!((1..=5).all(|id| cluster.groups(id).nodes().keys().max() < Some(&GroupId(3))));
         NODES.iter().for_each(|id| disk_of(*id).end_faults());
         assert!(cluster.settled().await.shards.iter().any(|shard| shard.group == GroupId(3)));
     });

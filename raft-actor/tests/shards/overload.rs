@@ -19,7 +19,7 @@ async fn start(simulator: &Arc<SimRuntime>) -> (Cluster, Vec<ShardedNode<Shop>>)
     let (cluster, mut nodes) = (Cluster::new(simulator), Vec::new());
     cluster.configure(|config| *config = Config::default());
     for id in NODES {
-        nodes.push(cluster.restart_as(id).await.1);
+        nodes.push(cluster.restart_as(id).await);
     }
     cluster.sleep(3000).await;
     (cluster, nodes)

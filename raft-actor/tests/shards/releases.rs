@@ -131,7 +131,7 @@ pub(super) fn key_in(shard: u32) -> u8 {
 pub(super) async fn restart<S: Sharded>(cluster: &Cluster, ids: &[u64]) -> ShardedNode<S> {
     let mut last = None;
     for id in ids {
-        last = Some(cluster.restart_as(NodeId(*id)).await.1);
+        last = Some(cluster.restart_as(NodeId(*id)).await);
     }
     cluster.sleep(3000).await;
     last.unwrap()

@@ -8,12 +8,12 @@ use std::{
 
 use futures_util::future::{join, select};
 use raft_actor::{
-    ClusterId, Consistency, FeedEvent, GroupId, Groups, NodeId, ReadError, ShardId,
+    ClusterId, Consistency, FeedEvent, GroupId, NodeId, ReadError, ShardId,
     internal::KeyedRequest,
     message::Message,
     shards::{MapChange, ShardedBackup, shard_of},
 };
-use raft_actor_testkit::{Network, SimRuntime, seeds};
+use raft_actor_testkit::{SimRuntime, seeds};
 use tokio::sync::Semaphore;
 
 use super::{
@@ -28,7 +28,7 @@ async fn start(simulator: &SimRuntime, deliver: fn(&BankNode)) -> (Cluster, Bank
     let (cluster, mut nodes) = (Cluster::new(simulator), Vec::new());
     cluster.configure(|config| *config = Default::default());
     for id in NODES {
-        nodes.push(cluster.restart_as(id).await.1);
+        nodes.push(cluster.restart_as(id).await);
     }
     nodes.iter().for_each(deliver);
     cluster.sleep(3000).await;
@@ -71,10 +71,10 @@ async fn half_done(cluster: &Cluster, node: &BankNode) -> ShardedBackup {
 
 fn restored_total(backup: Vec<u8>) -> i64 {
     simulate(1, async move |simulator| {
-        let (cluster, id, file) = (Cluster::new(&simulator), NodeId(1), file_with(&backup));
-        let (machine, transport) = (cluster.machines[&id].clone(), cluster.network.transport(id));
-        let groups = Groups::new(id, [(id, Network::address(id))], transport, machine.tasks.clone());
-        let node = BankNode::builder(&groups, machine).restore(file.path()).start().await.unwrap();
+        let (cluster, file) = (Cluster::new(&simulator), file_with(&backup));
+        cluster.machine(1).members.retain(|id, _| *id == NodeId(1));
+        let node = cluster.start_shards(1, |it| it.config(Default::default()).restore(file.path())).await;
+        let node: BankNode = node.unwrap();
         deliver(&node);
         cluster.sleep(10_000).await;
         total(&node).await
@@ -89,7 +89,7 @@ async fn disturb(cluster: &Cluster, node: &BankNode, random: &mut fastrand::Rng)
     if let Some(leader) = node.leader_of(shard).filter(|it| *it != node.id()) {
         cluster.crash(leader);
         cluster.sleep(random.u64(..1500)).await;
-        deliver(&cluster.restart_as(leader).await.1);
+        deliver(&cluster.restart_as(leader).await);
     }
 }
 
@@ -137,7 +137,7 @@ fn deliveries_continue_after_a_backup_is_cancelled_loses_its_node_or_stalls() {
         assert!(error.contains("node 2 has delivered events"), "{error}");
 
         let _orphan = half_done(&cluster, &node).await;
-        let (_, node) = cluster.restart_as(NodeId(1)).await;
+        let node = cluster.restart_as(NodeId(1)).await;
         cluster.sleep(21_000).await;
         assert_eq!(total(&node).await, 0);
     });
@@ -264,7 +264,7 @@ fn a_backup_holds_nothing_without_its_setting_or_while_it_waits_for_a_leader() {
         simulate(1, async |simulator| {
             let (cluster, _) = start(&simulator, deliver).await;
             cluster.configure(|config| config.backup_holds_outboxes = holds);
-            let node: BankNode = cluster.restart_as(NodeId(1)).await.1;
+            let node: BankNode = cluster.restart_as(NodeId(1)).await;
             cluster.sleep(3000).await;
             cluster.intercept(1, |message| {
                 if let Message::ShardReply(reply) = message {

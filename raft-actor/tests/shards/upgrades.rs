@@ -121,7 +121,7 @@ impl<R: Release> Sharded for Total<R> {
 }
 
 async fn restart<R: Release>(cluster: &Cluster, id: u64) -> ShardedNode<Total<R>> {
-    let (_, node) = cluster.restart_as(NodeId(id)).await;
+    let node = cluster.restart_as(NodeId(id)).await;
     cluster.sleep(3000).await;
     node
 }

@@ -82,7 +82,7 @@ fn the_first_write_of_a_new_cluster_can_use_the_newest_version() {
             for id in 1..=4 {
                 cluster.restart_as::<Counter<V2>>(NodeId(id)).await;
             }
-            let (_, node) = cluster.restart_as::<Counter<V2>>(NodeId(5)).await;
+            let node = cluster.restart_as::<Counter<V2>>(NodeId(5)).await;
             assert_eq!(node.write(V2 { key: 0, limit: Some(9) }).await, Ok(1));
         });
     }
