@@ -22,11 +22,10 @@ use raft_actor::{
     storage::StorageError,
     types::{LogIndex, NodeId},
 };
-use raft_actor_testkit::{DurableMachine, MemoryDatabase, MemoryLog, MemorySnapshots};
+use raft_actor_testkit::{DurableMachine, MemoryDatabase, MemoryLog, MemorySnapshots, internal::site::Site};
 
 use crate::support::{
-    HookedSnapshots, MixedCluster, SnapshotHooks, Sum, frequent_compaction, simulate,
-    simulate_on_one_machine, single_node,
+    HookedSnapshots, SnapshotHooks, Sum, frequent_compaction, simulate, simulate_on_one_machine, single_node,
 };
 
 type DurableSum = Sessions<DurableMachine<Sum>>;
@@ -223,21 +222,20 @@ impl SnapshotHooks for FaultySnapshots {
 }
 
 /// Starts one of three nodes.
-async fn start_member(cluster: &MixedCluster, node: u64, disk: &Disk, stalls: bool) -> Node<DurableSum> {
+async fn start_member(cluster: &Site, node: u64, disk: &Disk, stalls: bool) -> Node<DurableSum> {
     let machine = DurableMachine::new(Sum::default(), Some(disk.database.clone()));
     let faults = FaultySnapshots { is_full: disk.is_full.clone(), refused: disk.refused.clone(), stalls };
-    let builder = cluster
-        .builder(node, Sessions::new(machine))
-        .storage(disk.log.clone())
-        .snapshots(HookedSnapshots(disk.snapshots.clone(), faults));
-    cluster.try_start(builder).await.expect("the node starts")
+    let snapshots = HookedSnapshots(disk.snapshots.clone(), faults);
+    let started = cluster
+        .try_start(node, Sessions::new(machine), |it| it.storage(disk.log.clone()).snapshots(snapshots));
+    started.await.expect("the node starts")
 }
 
 /// A snapshot with the state is as large as the database, so the disk may have no room for it.
 #[test]
 fn a_leader_takes_a_full_snapshot_only_for_a_running_node_and_survives_a_full_disk() {
     simulate(1, async |simulator| {
-        let cluster = MixedCluster::new(&simulator, 3, frequent_compaction());
+        let cluster: Site = Site::new(&simulator, 3, frequent_compaction());
         let disks = [Disk::default(), Disk::default(), Disk::default()];
         let start = async |id: u64| start_member(&cluster, id, &disks[id as usize - 1], false).await;
         let (first, _second) = (start(1).await, start(2).await);
@@ -249,19 +247,19 @@ fn a_leader_takes_a_full_snapshot_only_for_a_running_node_and_survives_a_full_di
         let refused = || disks.iter().map(|disk| disk.refused.load(Ordering::Relaxed)).sum::<u64>();
         disks.iter().for_each(|disk| disk.is_full.store(true, Ordering::Relaxed));
         add(100).await;
-        cluster.sleep(10).await;
+        cluster.sleep(10_000).await;
         assert!(disks[0].log.state().purged().index > LogIndex(20), "node 3 needs a snapshot");
         assert_eq!(refused(), 0, "node 3 does not run, so the leader takes no snapshot for it");
 
         let third = start(3).await;
-        cluster.sleep(60).await;
+        cluster.sleep(60_000).await;
         assert_eq!(refused(), 1, "the leader pauses after a failure");
         let purged = disks[0].log.state().purged();
         add(100).await;
         assert!(disks[0].log.state().purged() > purged, "the leader still purges its log");
 
         disks.iter().for_each(|disk| disk.is_full.store(false, Ordering::Relaxed));
-        cluster.sleep(300).await;
+        cluster.sleep(300_000).await;
         assert_eq!(sum_of(&third).await, 200);
     });
 }
@@ -269,14 +267,14 @@ fn a_leader_takes_a_full_snapshot_only_for_a_running_node_and_survives_a_full_di
 #[test]
 fn a_survivor_with_a_database_becomes_a_new_cluster() {
     simulate(1, async |simulator| {
-        let cluster = MixedCluster::new(&simulator, 3, frequent_compaction());
+        let cluster: Site = Site::new(&simulator, 3, frequent_compaction());
         let disks = [Disk::default(), Disk::default(), Disk::default()];
         let start = async |id: u64| start_member(&cluster, id, &disks[id as usize - 1], false).await;
         let nodes = [start(1).await, start(2).await, start(3).await];
         for _ in 0..100 {
             nodes[0].write(SessionCommand::WithoutSession(1)).await.expect("the write succeeds");
         }
-        cluster.sleep(1).await;
+        cluster.sleep(1000).await;
         (1..=3).for_each(|node| cluster.crash(node));
         let survivor = &disks[0];
         let mut log = survivor.log.clone();
@@ -290,7 +288,7 @@ fn a_survivor_with_a_database_becomes_a_new_cluster() {
 
 /// Crashes node 3 after it has replaced its state with the leader's snapshot, but before it has replaced its
 /// log. Returns node 1.
-async fn crash_during_install(disks: &[Disk; 3], cluster: &MixedCluster) -> Node<DurableSum> {
+async fn crash_during_install(disks: &[Disk; 3], cluster: &Site) -> Node<DurableSum> {
     let first = start_member(cluster, 1, &disks[0], false).await;
     start_member(cluster, 2, &disks[1], false).await;
     for _ in 0..100 {
@@ -300,7 +298,7 @@ async fn crash_during_install(disks: &[Disk; 3], cluster: &MixedCluster) -> Node
     while !disks[2].snapshots.is_one_set_aside() {
         sleep(&*cluster.runtime, Duration::from_millis(10)).await;
     }
-    cluster.sleep(1).await;
+    cluster.sleep(1000).await;
     cluster.crash(3);
     disks[2].database.cut_power();
     assert_eq!(disks[2].log.state().purged().index, LogIndex(0), "the log was not replaced yet");
@@ -310,7 +308,7 @@ async fn crash_during_install(disks: &[Disk; 3], cluster: &MixedCluster) -> Node
 #[test]
 fn a_node_continues_after_a_crash_while_it_installs_a_snapshot() {
     simulate(1, async |simulator| {
-        let cluster = MixedCluster::new(&simulator, 3, frequent_compaction());
+        let cluster: Site = Site::new(&simulator, 3, frequent_compaction());
         let disks = [Disk::default(), Disk::default(), Disk::default()];
         let first = crash_during_install(&disks, &cluster).await;
         let third = start_member(&cluster, 3, &disks[2], false).await;
@@ -324,7 +322,7 @@ fn a_node_continues_after_a_crash_while_it_installs_a_snapshot() {
 #[test]
 fn a_node_keeps_its_log_if_another_node_received_the_snapshot_in_its_database() {
     simulate(1, async |simulator| {
-        let cluster = MixedCluster::new(&simulator, 3, frequent_compaction());
+        let cluster: Site = Site::new(&simulator, 3, frequent_compaction());
         let disks = [Disk::default(), Disk::default(), Disk::default()];
         crash_during_install(&disks, &cluster).await;
         let own = Disk::default();
@@ -340,7 +338,7 @@ fn a_node_keeps_its_log_if_another_node_received_the_snapshot_in_its_database() 
 #[test]
 fn a_node_that_has_lost_its_database_gets_a_snapshot_and_takes_part_in_the_meantime() {
     simulate(1, async |simulator| {
-        let cluster = MixedCluster::new(&simulator, 3, frequent_compaction());
+        let cluster: Site = Site::new(&simulator, 3, frequent_compaction());
         let mut disks = [Disk::default(), Disk::default(), Disk::default()];
         let first = start_member(&cluster, 1, &disks[0], false).await;
         start_member(&cluster, 2, &disks[1], false).await;
@@ -348,15 +346,15 @@ fn a_node_that_has_lost_its_database_gets_a_snapshot_and_takes_part_in_the_meant
         for _ in 0..100 {
             first.write(SessionCommand::WithoutSession(1)).await.expect("the write succeeds");
         }
-        cluster.sleep(1).await;
-        cluster.stop(third).await;
+        cluster.sleep(1000).await;
+        cluster.stop_unnoticed(third).await;
         assert!(disks[2].log.state().purged().index > LogIndex(20), "the log alone can't restore the state");
         disks[2].database = MemoryDatabase::new();
 
         // No member can send a snapshot yet, and each write needs the log of node 3.
         disks[0].is_full.store(true, Ordering::Relaxed);
         let third = start_member(&cluster, 3, &disks[2], false).await;
-        cluster.sleep(1).await;
+        cluster.sleep(1000).await;
         cluster.crash(2);
         for _ in 0..100 {
             first.write(SessionCommand::WithoutSession(1)).await.expect("node 3 stores entries");
@@ -370,7 +368,7 @@ fn a_node_that_has_lost_its_database_gets_a_snapshot_and_takes_part_in_the_meant
         assert_eq!(removed, Err(ChangeError::NoState), "only node 3 would remain");
 
         disks[0].is_full.store(false, Ordering::Relaxed);
-        cluster.sleep(600).await;
+        cluster.sleep(600_000).await;
         assert_eq!(sum_of(&third).await, 200);
         assert_eq!(third.status().await.replication_error, None);
     });
@@ -379,27 +377,27 @@ fn a_node_that_has_lost_its_database_gets_a_snapshot_and_takes_part_in_the_meant
 #[test]
 fn a_node_without_its_state_and_a_witness_wait_for_the_member_that_has_it() {
     simulate(1, async |simulator| {
-        let mut cluster = MixedCluster::new(&simulator, 3, frequent_compaction());
+        let cluster: Site = Site::new(&simulator, 3, frequent_compaction());
         let mut disks = [Disk::default(), Disk::default()];
-        cluster.witnesses = vec![NodeId(3)];
-        let _witness = cluster.try_start(cluster.witness(3)).await.expect("the witness starts");
+        cluster.set_witness(3);
+        let _witness = cluster.start_witness(3, |it| it).await.expect("the witness starts");
         let start = async |node, disk: &Disk| start_member(&cluster, node, disk, false).await;
         let (first, _second) = (start(1, &disks[0]).await, start(2, &disks[1]).await);
         for _ in 0..100 {
             first.write(SessionCommand::WithoutSession(1)).await.expect("the write succeeds");
         }
-        cluster.sleep(1).await;
+        cluster.sleep(1000).await;
 
         // Only node 2 still has the state, and it is down.
         (1..=2).for_each(|node| cluster.crash(node));
         disks[0].database = MemoryDatabase::new();
         let first = start(1, &disks[0]).await;
-        cluster.sleep(20).await;
+        cluster.sleep(20_000).await;
         let written = first.write(SessionCommand::WithoutSession(1)).await;
         assert!(written.is_err(), "no member can apply the write: {written:?}");
 
         let second = start(2, &disks[1]).await;
-        cluster.sleep(5).await;
+        cluster.sleep(5000).await;
         let sum = sum_of(&second).await;
         assert!((100..=101).contains(&sum), "{sum}");
         assert_eq!(sum_of(&first).await, sum);

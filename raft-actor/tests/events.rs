@@ -18,9 +18,9 @@ use raft_actor::{
     storage::LogStorage,
     types::{HardState, LogId, LogIndex, NodeId, Role, Term, Time},
 };
-use raft_actor_testkit::{Network, SimRuntime, seeds};
+use raft_actor_testkit::{Network, SimRuntime, internal::site::Site, seeds};
 
-use crate::support::{MixedCluster, Sum, TestCluster, simulate, simulate_on_one_machine, single_node};
+use crate::support::{Sum, TestCluster, simulate, simulate_on_one_machine, single_node};
 
 /// Records the state of the core after each step, without repetitions. The tests compare the events with
 /// it.
@@ -446,10 +446,10 @@ fn missed_events_are_reported_in_order() {
 #[test]
 fn events_report_when_a_repaired_node_votes_again() {
     simulate(8, async |simulator| {
-        let cluster = MixedCluster::new(&simulator, 3, Config::default());
+        let cluster: Site = Site::new(&simulator, 3, Config::default());
         let hard_state = HardState { term: Term(2), voted_for: None, fence: Some(Term(1)) };
         let write = LogWrite { hard_state: Some(hard_state), ..LogWrite::default() };
-        cluster.log(3).write(&[write]).await.expect("the write succeeds");
+        cluster.volume(3).log().write(&[write]).await.expect("the write succeeds");
         let mut nodes = Vec::new();
         for node in 1..=3 {
             nodes.push(cluster.start(node, Sum::default()).await);

@@ -9,9 +9,9 @@ use raft_actor::{
     state_machine::Witness,
     types::{ClusterId, LogId},
 };
-use raft_actor_testkit::{Cluster, MemoryLog, MemorySnapshots, Network, SimRuntime};
+use raft_actor_testkit::{Cluster, MemoryLog, MemorySnapshots, Network, SimRuntime, internal::site::Site};
 
-use crate::support::{MixedCluster, Sum, TestCluster, simulate, simulate_on_one_machine};
+use crate::support::{Sum, TestCluster, simulate, simulate_on_one_machine};
 
 #[test]
 fn a_second_restore_does_not_repeat_log_ids() {
@@ -33,18 +33,18 @@ fn a_second_restore_does_not_repeat_log_ids() {
 
 /// Three nodes that start from a backup.
 struct Restored {
-    file: String,
-    cluster: MixedCluster,
+    cluster: Site,
     nodes: BTreeMap<u64, Node<Sum>>,
     witness: Option<Node<Witness>>,
 }
 
 impl Restored {
     async fn new(simulator: &Arc<SimRuntime>, file: &str, running: &[u64]) -> Restored {
-        let cluster = MixedCluster::new(simulator, 3, Config::default());
-        (1..=3).for_each(|node| cluster.replace_disk(node, MemoryLog::new().with_incarnation(node)));
+        let cluster: Site = Site::new(simulator, 3, Config::default());
+        (1..=3).for_each(|node| cluster.volume(node).replace_log(MemoryLog::new().with_incarnation(node)));
+        cluster.change_machines(|machine| machine.restore = Some(file.into()));
         cluster.network.delay(Duration::from_millis(1)..=Duration::from_millis(20));
-        let mut restored = Restored { file: file.to_owned(), cluster, nodes: BTreeMap::new(), witness: None };
+        let mut restored = Restored { cluster, nodes: BTreeMap::new(), witness: None };
         for node in running {
             restored.start(*node).await;
         }
@@ -52,15 +52,13 @@ impl Restored {
     }
 
     async fn start(&mut self, node: u64) {
-        let builder = self.cluster.builder(node, Sum::default()).restore(&self.file);
-        self.nodes.insert(node, self.cluster.try_start(builder).await.unwrap());
+        self.nodes.insert(node, self.cluster.start(node, Sum::default()).await);
     }
 
     /// Starts node 3 as a witness. Call this before the other nodes start.
     async fn start_witness(&mut self) {
-        self.cluster.witnesses = vec![NodeId(3)];
-        let builder = self.cluster.witness(3).restore(&self.file);
-        self.witness = Some(self.cluster.try_start(builder).await.unwrap());
+        self.cluster.set_witness(3);
+        self.witness = Some(self.cluster.start_witness(3, |it| it).await.unwrap());
     }
 
     fn crash(&mut self, node: u64) {

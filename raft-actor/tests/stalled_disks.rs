@@ -14,9 +14,9 @@ use raft_actor::{
     storage::StorageError,
     types::{NodeId, Role},
 };
-use raft_actor_testkit::{SimRuntime, seeds};
+use raft_actor_testkit::{SimRuntime, internal::site::Site, seeds};
 
-use crate::support::{HookedLog, MixedCluster, Sum, simulate};
+use crate::support::{HookedLog, Sum, simulate};
 
 /// How long each write of a node takes. If the disk is stalled, this is longer than the test.
 type WriteTime = Arc<Mutex<Duration>>;
@@ -34,7 +34,7 @@ async fn delay_write(runtime: SharedRuntime, write_time: WriteTime) -> Result<()
 }
 
 struct SlowDisks {
-    cluster: MixedCluster,
+    cluster: Site,
     runtime: SharedRuntime,
     nodes: BTreeMap<NodeId, Node<Sum>>,
     write_times: BTreeMap<NodeId, WriteTime>,
@@ -50,16 +50,16 @@ impl SlowDisks {
         count: u64,
         write_time: impl Fn(NodeId) -> Duration,
     ) -> SlowDisks {
-        let cluster = MixedCluster::new(simulator, count, Config::default());
+        let cluster: Site = Site::new(simulator, count, Config::default());
         let runtime = cluster.runtime.clone();
         let mut test = SlowDisks { cluster, runtime, nodes: BTreeMap::new(), write_times: BTreeMap::new() };
         for id in (1..=count).map(NodeId) {
             let (cluster, write_time) = (&test.cluster, Arc::new(Mutex::new(write_time(id))));
             let (slow, clock) = (write_time.clone(), test.runtime.clone());
             let before_write = move || delay_write(clock.clone(), slow.clone());
-            let log = HookedLog { log: cluster.log(id.0), before_write };
-            let builder = cluster.builder(id.0, Sum::default()).storage(log);
-            let node = cluster.try_start(builder).await.expect("the node starts");
+            let log = HookedLog { log: cluster.volume(id.0).log(), before_write };
+            let node =
+                cluster.try_start(id.0, Sum::default(), |it| it.storage(log)).await.expect("the node starts");
             test.nodes.insert(id, node);
             test.write_times.insert(id, write_time);
         }
@@ -75,14 +75,7 @@ impl SlowDisks {
     }
 
     async fn leader(&self) -> NodeId {
-        loop {
-            for node in self.nodes.values() {
-                if node.status().await.role == Role::Leader {
-                    return node.id();
-                }
-            }
-            self.wait(Duration::from_millis(10)).await;
-        }
+        NodeId(self.cluster.await_leader().await)
     }
 
     /// Sends writes one after another for this long, with short pauses. Returns how many succeeded.

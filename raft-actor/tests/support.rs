@@ -1,6 +1,5 @@
 //! State machines, clusters and storages that several test modules use.
 
-mod mixed_cluster;
 mod test_node;
 
 use std::{collections::BTreeMap, io, sync::Arc};
@@ -19,10 +18,7 @@ use raft_actor::{
 };
 use raft_actor_testkit::{Cluster, MemoryLog, MemorySnapshots, Network, SimNode, SimRuntime};
 
-pub(crate) use self::{
-    mixed_cluster::MixedCluster,
-    test_node::{Gate, TestNode},
-};
+pub(crate) use self::test_node::{Gate, TestNode};
 
 /// Gives the fixture of an application the methods of its field `site`.
 macro_rules! deref_to_site {

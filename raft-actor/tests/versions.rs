@@ -25,10 +25,10 @@ use raft_actor::{
     status::Status,
     types::{ClusterTime, LogId, LogIndex, NodeId, Role, Term, Time},
 };
-use raft_actor_testkit::{Cluster, SimRuntime};
+use raft_actor_testkit::{Cluster, SimRuntime, internal::site::Site};
 use serde::{Deserialize, Serialize};
 
-use crate::support::{MixedCluster, deliver, frequent_compaction, simulate, simulate_on_one_machine};
+use crate::support::{deliver, frequent_compaction, simulate, simulate_on_one_machine};
 
 #[derive(PartialEq, Serialize, Deserialize)]
 enum Command {
@@ -162,26 +162,26 @@ impl Observer for Counts {
 }
 
 /// Prepares three nodes whose versions can differ. Node 3 never leads.
-fn three_machines(simulator: &Arc<SimRuntime>, config: Config) -> MixedCluster {
-    let mut test = MixedCluster::new(simulator, 3, config);
-    test.priorities = vec![(NodeId(3), 0)];
+fn three_machines(simulator: &Arc<SimRuntime>, config: Config) -> Site {
+    let test: Site = Site::new(simulator, 3, config);
+    test.set_priority(3, 0);
     test
 }
 
 /// Starts all nodes with version 2, and waits until that version is in force.
-async fn start_upgraded(test: &MixedCluster) -> [Node<Release<2>>; 3] {
+async fn start_upgraded(test: &Site) -> [Node<Release<2>>; 3] {
     let start = |node| test.start(node, Release::new());
     let nodes = [start(1).await, start(2).await, start(3).await];
-    test.sleep(2).await;
+    test.sleep(2000).await;
     nodes
 }
 
 #[test]
 fn a_node_rejects_commands_that_it_cannot_decode_until_it_is_upgraded() {
     simulate(7, async |simulator| {
-        let mut test = three_machines(&simulator, Config::default());
+        let test = three_machines(&simulator, Config::default());
         let counts = Arc::<Counts>::default();
-        test.observer = Some(counts.clone());
+        test.change_machines(|machine| machine.observer = Some(counts.clone()));
         let (one, two) = (test.start(1, Number::<2>(0)).await, test.start(2, Number::<2>(0)).await);
         let old = test.start(3, Number::<1>(0)).await;
         assert_eq!(one.write(Command::Add(1)).await, Ok(1));
@@ -191,9 +191,9 @@ fn a_node_rejects_commands_that_it_cannot_decode_until_it_is_upgraded() {
         for _ in 0..200 {
             one.write(Command::Add(1)).await.expect("the write succeeds");
         }
-        test.sleep(1).await;
+        test.sleep(1000).await;
         let sent = counts.appends.load(Ordering::Relaxed);
-        test.sleep(30).await;
+        test.sleep(30_000).await;
         assert_eq!(counts.appends.load(Ordering::Relaxed), sent, "the leader does not repeat the message");
 
         let Status { last_log_id, applied_index, failure, replication_error, .. } = old.status().await;
@@ -205,13 +205,13 @@ fn a_node_rejects_commands_that_it_cannot_decode_until_it_is_upgraded() {
         assert!(error_text.contains(&format!("node 3 cannot decode the command at {id}")), "{error_text}");
         assert!(error_text.contains("upgrade node 3"), "{error_text}");
 
-        test.stop(old).await;
+        test.stop_unnoticed(old).await;
         let new = test.start(3, Number::<2>(0)).await;
-        test.sleep(2).await;
+        test.sleep(2000).await;
         assert_eq!(new.read(|number| number.0).await, Ok(202));
         assert_eq!(new.status().await.replication_error, None);
         for node in [one, two, new] {
-            test.stop(node).await;
+            test.stop_unnoticed(node).await;
         }
     });
 }
@@ -229,14 +229,14 @@ fn a_snapshot_takes_a_node_past_a_command_that_it_cannot_decode() {
         for _ in 0..100 {
             one.write(Command::Add(1)).await.expect("the write succeeds");
         }
-        test.sleep(10).await;
+        test.sleep(10_000).await;
         assert_eq!(one.write(Command::Add(1)).await, Ok(103));
-        test.sleep(1).await;
+        test.sleep(1000).await;
         assert_eq!(old.read_with(Consistency::Local, |number| number.0).await, Ok(103));
         assert_eq!(old.status().await.replication_error, None);
-        test.stop(old).await;
+        test.stop_unnoticed(old).await;
         for node in [one, two] {
-            test.stop(node).await;
+            test.stop_unnoticed(node).await;
         }
     });
 }
@@ -244,13 +244,13 @@ fn a_snapshot_takes_a_node_past_a_command_that_it_cannot_decode() {
 #[test]
 fn a_node_that_cannot_restore_a_snapshot_keeps_its_data_and_retries_less_often() {
     simulate(7, async |simulator| {
-        let mut test = three_machines(&simulator, frequent_compaction());
+        let test = three_machines(&simulator, frequent_compaction());
         let counts = Arc::<Counts>::default();
-        test.observer = Some(counts.clone());
+        test.change_machines(|machine| machine.observer = Some(counts.clone()));
         let (one, two) = (test.start(1, Number::<3>(0)).await, test.start(2, Number::<3>(0)).await);
         let old = test.start(3, Number::<1>(0)).await;
         assert_eq!(one.write(Command::Add(5)).await, Ok(5));
-        test.sleep(1).await;
+        test.sleep(1000).await;
         for other in [1, 2] {
             test.network.partition(NodeId(3), NodeId(other));
         }
@@ -258,7 +258,7 @@ fn a_node_that_cannot_restore_a_snapshot_keeps_its_data_and_retries_less_often()
             one.write(Command::Add(1)).await.expect("the write succeeds");
         }
         test.network.heal();
-        test.sleep(120).await;
+        test.sleep(120_000).await;
         // The node tries to restore the snapshot after 0, 10, 30 and 70 seconds, or slightly later: each
         // attempt begins when the leader sends the snapshot again.
         let rejected = counts.rejected.load(Ordering::Relaxed);
@@ -270,16 +270,16 @@ fn a_node_that_cannot_restore_a_snapshot_keeps_its_data_and_retries_less_often()
         assert!(error_text.contains("unknown format"), "{error_text}");
         let number = old.read_with(Consistency::Local, |number| number.0).await;
         assert_eq!(number, Ok(5), "the state is unchanged");
-        assert!(!test.snapshots(3).is_one_set_aside(), "the snapshot is deleted");
+        assert!(!test.volume(3).snapshots().is_one_set_aside(), "the snapshot is deleted");
 
         // After a restart, the node still has all its previous data. It only has to be upgraded.
-        test.stop(old).await;
+        test.stop_unnoticed(old).await;
         let new = test.start(3, Number::<3>(0)).await;
-        test.sleep(2).await;
+        test.sleep(2000).await;
         assert_eq!(new.read(|number| number.0).await, Ok(105));
         assert_eq!(new.status().await.replication_error, None);
         for node in [one, two, new] {
-            test.stop(node).await;
+            test.stop_unnoticed(node).await;
         }
     });
 }
@@ -315,7 +315,7 @@ fn a_node_stops_if_it_cannot_return_to_its_state_after_a_rejected_snapshot() {
         let (one, _two) = (test.start(1, Number::<3>(0)).await, test.start(2, Number::<3>(0)).await);
         let old = test.start(3, Lossy(Number(0))).await;
         assert_eq!(one.write(Command::Add(5)).await, Ok(5));
-        test.sleep(1).await;
+        test.sleep(1000).await;
         for other in [1, 2] {
             test.network.partition(NodeId(3), NodeId(other));
         }
@@ -323,7 +323,7 @@ fn a_node_stops_if_it_cannot_return_to_its_state_after_a_rejected_snapshot() {
             one.write(Command::Add(1)).await.expect("the write succeeds");
         }
         test.network.heal();
-        test.sleep(5).await;
+        test.sleep(5000).await;
         let failure = old.status().await.failure.expect("the node has stopped").to_string();
         assert!(failure.contains("unknown format") && failure.contains("the number is lost"), "{failure}");
     });
@@ -403,24 +403,24 @@ fn a_new_command_is_accepted_as_soon_as_the_last_member_is_upgraded() {
         let three = test.start(3, Release::<1>::new()).await;
         assert_eq!(one.write(Command::Add(1)).await, Ok(1));
 
-        test.stop(three).await;
+        test.stop_unnoticed(three).await;
         let three = test.start(3, Release::<2>::new()).await;
-        test.stop(two).await;
+        test.stop_unnoticed(two).await;
         let two = test.start(2, Release::<2>::new()).await;
-        test.sleep(2).await;
+        test.sleep(2000).await;
         let too_early = Err(WriteError::NotYet { version: 2, in_force: 1 });
         assert_eq!(three.write(Command::Double).await, too_early, "node 1 has the old release");
         assert_eq!(two.write(Command::Add(1)).await, Ok(2), "old rules apply until then");
 
-        test.stop(one).await;
+        test.stop_unnoticed(one).await;
         let one = test.start(1, Release::<2>::new()).await;
-        test.sleep(1).await;
+        test.sleep(1000).await;
         assert_eq!(one.write(Command::Double).await, Ok(104));
         for node in [&one, &two, &three] {
             assert_eq!(node.read(|number| number.0.0).await, Ok(104));
         }
         for node in [one, two, three] {
-            test.stop(node).await;
+            test.stop_unnoticed(node).await;
         }
     });
 }
@@ -434,10 +434,10 @@ fn a_node_with_an_old_release_votes_and_stores_entries_but_does_not_apply_them()
         assert_eq!(one.write(Command::Double).await, Ok(302));
 
         // Node 1 returns to the old release, and node 3 is down. Their log is needed for every write.
-        test.stop(three).await;
-        test.stop(one).await;
+        test.stop_unnoticed(three).await;
+        test.stop_unnoticed(one).await;
         let old = test.start(1, Release::<1>::new()).await;
-        test.sleep(2).await;
+        test.sleep(2000).await;
         assert_eq!(two.write(Command::Double).await, Ok(704));
         let status = old.status().await;
         assert_eq!((status.last_log_id, status.failure), (two.status().await.last_log_id, None));
@@ -445,11 +445,11 @@ fn a_node_with_an_old_release_votes_and_stores_entries_but_does_not_apply_them()
         assert!(error_text.contains("the cluster uses version 2"), "{error_text}");
         assert_eq!(old.write(Command::Add(1)).await, Ok(805), "the old node forwards writes");
 
-        test.stop(old).await;
+        test.stop_unnoticed(old).await;
         let one = test.start(1, Release::<2>::new()).await;
         assert_eq!(one.read(|number| number.0.0).await, Ok(805));
         for node in [one, two] {
-            test.stop(node).await;
+            test.stop_unnoticed(node).await;
         }
     });
 }
@@ -457,19 +457,19 @@ fn a_node_with_an_old_release_votes_and_stores_entries_but_does_not_apply_them()
 #[test]
 fn one_node_can_hold_a_new_version_back() {
     simulate(7, async |simulator| {
-        let mut test = three_machines(&simulator, Config::default());
+        let test = three_machines(&simulator, Config::default());
         let (one, two) = (test.start(1, Release::<2>::new()).await, test.start(2, Release::<2>::new()).await);
-        test.config.version_max = 1;
+        test.configure(|config| config.version_max = 1);
         let three = test.start(3, Release::<2>::new()).await;
-        test.sleep(2).await;
+        test.sleep(2000).await;
         assert_eq!(one.write(Command::Double).await, Err(WriteError::NotYet { version: 2, in_force: 1 }));
-        test.stop(three).await;
-        test.config.version_max = 0;
+        test.stop_unnoticed(three).await;
+        test.configure(|config| config.version_max = 0);
         let three = test.start(3, Release::<2>::new()).await;
-        test.sleep(1).await;
+        test.sleep(1000).await;
         assert_eq!(one.write(Command::Double).await, Ok(100));
         for node in [one, two, three] {
-            test.stop(node).await;
+            test.stop_unnoticed(node).await;
         }
     });
 }
@@ -481,20 +481,20 @@ fn a_new_command_waits_for_the_next_leader_if_this_one_has_an_old_release() {
         let [one, two, three] = start_upgraded(&test).await;
         assert_eq!(one.write(Command::Double).await, Ok(100));
 
-        test.stop(one).await;
-        test.stop(two).await;
+        test.stop_unnoticed(one).await;
+        test.stop_unnoticed(two).await;
         let one = test.start(1, Release::<1>::new()).await;
-        test.sleep(2).await;
+        test.sleep(2000).await;
         assert_eq!(one.status().await.role, Role::Leader, "node 3 never leads");
         let upgrade = async {
-            test.sleep(1).await;
+            test.sleep(1000).await;
             test.start(2, Release::<2>::new()).await
         };
         let (written, two) = future::join(three.write(Command::Double), upgrade).await;
         assert_eq!(written, Ok(300));
-        test.stop(one).await;
+        test.stop_unnoticed(one).await;
         for node in [two, three] {
-            test.stop(node).await;
+            test.stop_unnoticed(node).await;
         }
     });
 }
@@ -505,14 +505,14 @@ fn an_old_release_does_not_pass_the_state_before_the_upgrade_off_as_its_own() {
         let test = three_machines(&simulator, Config::default());
         let [one, two, three] = start_upgraded(&test).await;
         three.write(Command::Add(1)).await.expect("the write succeeds");
-        test.sleep(1).await;
-        test.stop(three).await;
+        test.sleep(1000).await;
+        test.stop_unnoticed(three).await;
         let old = test.start(3, Release::<1>::new()).await;
         let error = old.read_with(Consistency::Local, |_| ()).await.expect_err("the write is missing");
         assert!(error.to_string().ends_with("start the newer build"), "{error}");
-        test.stop(old).await;
+        test.stop_unnoticed(old).await;
         for node in [one, two] {
-            test.stop(node).await;
+            test.stop_unnoticed(node).await;
         }
     });
 }
@@ -522,21 +522,21 @@ fn an_old_release_never_restores_the_state_of_a_new_one() {
     simulate(7, async |simulator| {
         let test = three_machines(&simulator, frequent_compaction());
         let [one, two, three] = start_upgraded(&test).await;
-        test.stop(three).await;
+        test.stop_unnoticed(three).await;
         for _ in 0..100 {
             one.write(Command::Add(0)).await.expect("the write succeeds");
         }
         let old = test.start(3, Release::<1>::new()).await;
-        test.sleep(30).await;
+        test.sleep(30_000).await;
         assert_eq!(old.read_with(Consistency::Local, |number| number.0.0).await, Ok(0));
         let error_text = old.status().await.replication_error.expect("the status names the problem");
         assert!(error_text.contains("upgrade"), "{error_text}");
 
-        test.stop(old).await;
+        test.stop_unnoticed(old).await;
         let three = test.start(3, Release::<2>::new()).await;
         assert_eq!(three.read(|number| number.0.0).await, Ok(10_000));
         for node in [one, two, three] {
-            test.stop(node).await;
+            test.stop_unnoticed(node).await;
         }
     });
 }

@@ -20,9 +20,9 @@ use raft_actor::{
     state_machine::Witness,
     types::{LogIndex, NodeId, Role, Time},
 };
-use raft_actor_testkit::{MemoryLog, Network, SimRuntime, seeds};
+use raft_actor_testkit::{MemoryLog, Network, SimRuntime, internal::site::Site, seeds};
 
-use crate::support::{Journal, MixedCluster, frequent_compaction, simulate};
+use crate::support::{Journal, frequent_compaction, simulate};
 
 const WITNESS: NodeId = NodeId(3);
 
@@ -41,7 +41,7 @@ impl Observer for Elections {
 
 /// A cluster with the full nodes 1 and 2, and the witness 3.
 struct Nodes {
-    cluster: MixedCluster,
+    cluster: Site,
     full: BTreeMap<NodeId, Node<Journal>>,
     witness: Option<Node<Witness>>,
     elections: Elections,
@@ -49,8 +49,8 @@ struct Nodes {
 
 impl Nodes {
     async fn new(simulator: &Arc<SimRuntime>) -> Nodes {
-        let mut cluster = MixedCluster::new(simulator, 3, frequent_compaction());
-        cluster.witnesses = vec![WITNESS];
+        let cluster: Site = Site::new(simulator, 3, frequent_compaction());
+        cluster.set_witness(WITNESS.0);
         let mut test =
             Nodes { cluster, full: BTreeMap::new(), witness: None, elections: Elections::default() };
         for node in 1..=3 {
@@ -68,14 +68,14 @@ impl Nodes {
     }
 
     async fn start_full(&mut self, id: NodeId) -> Result<(), StartError> {
-        let node = self.cluster.try_start(self.cluster.builder(id.0, Journal::default())).await?;
+        let node = self.cluster.try_start(id.0, Journal::default(), |it| it).await?;
         self.full.insert(id, node);
         Ok(())
     }
 
     async fn start_witness(&mut self, id: NodeId) -> Result<(), StartError> {
-        let builder = self.cluster.witness(id.0).observer(self.elections.clone());
-        self.witness = Some(self.cluster.try_start(builder).await?);
+        self.witness =
+            Some(self.cluster.start_witness(id.0, |it| it.observer(self.elections.clone())).await?);
         Ok(())
     }
 
@@ -169,12 +169,12 @@ async fn crash_one_after_the_other(simulator: Arc<SimRuntime>, seed: u64, electe
     let journals = [test.journal_of(NodeId(1)).await, test.journal_of(NodeId(2)).await];
     assert_exactly_once(&journals, &history.acknowledged, &history.rejected);
     assert!(history.acknowledged.len() > 300);
-    test.cluster.sleep(2).await;
+    test.cluster.sleep(2000).await;
     let status = test.witness.as_ref().expect("the witness runs").status().await;
     assert_ne!(status.role, Role::Leader, "the witness leads only for a short time");
     let compacted = status.commit_index.0.saturating_sub(status.first_index.0);
     assert!(compacted < 100, "the witness compacts its log: {status:?}");
-    let empty = test.cluster.snapshots(WITNESS.0).all();
+    let empty = test.cluster.volume(WITNESS.0).snapshots().all();
     assert!(!empty.is_empty() && empty.iter().all(|it| it.size_bytes == 0 && it.without_state), "{empty:?}");
     elected.fetch_add(test.elections.0.load(Ordering::Relaxed), Ordering::Relaxed);
 }
@@ -210,7 +210,7 @@ fn a_full_node_can_catch_up_from_the_witness() {
         test.write_some(&mut history).await;
         let journals = [test.journal_of(NodeId(2)).await];
         assert_exactly_once(&journals, &history.acknowledged, &history.rejected);
-        assert!(test.cluster.snapshots(2).received() == 0, "node 2 received no snapshot");
+        assert!(test.cluster.volume(2).snapshots().received() == 0, "node 2 received no snapshot");
     });
 }
 
@@ -224,8 +224,8 @@ fn a_witness_receives_snapshots_without_their_data() {
             test.write_some(&mut history).await;
         }
         test.start(WITNESS).await;
-        test.cluster.sleep(2).await;
-        let snapshots = test.cluster.snapshots(WITNESS.0);
+        test.cluster.sleep(2000).await;
+        let snapshots = test.cluster.volume(WITNESS.0).snapshots();
         assert_eq!(snapshots.received(), 1);
         assert!(snapshots.all().iter().all(|it| it.size_bytes == 0 && it.without_state));
         let status = test.witness.as_ref().expect("the witness runs").status().await;
@@ -249,7 +249,7 @@ fn a_node_does_not_start_if_its_role_differs_from_the_initial_members() {
             test.crash(NodeId(1));
             assert!(is_role_mismatch(test.start_full(NodeId(3)).await), "node 3 must be a witness");
             assert!(is_role_mismatch(test.start_witness(NodeId(1)).await), "node 1 must be a full node");
-            [1, 3].into_iter().for_each(|node| test.cluster.replace_disk(node, MemoryLog::new()));
+            [1, 3].into_iter().for_each(|node| test.cluster.volume(node).replace_log(MemoryLog::new()));
             test.start(NodeId(3)).await;
             test.start(NodeId(1)).await;
         }
@@ -278,10 +278,14 @@ fn a_node_stops_if_it_is_added_with_the_wrong_role() {
         let reason =
             timeout(&*test.cluster.runtime, Duration::from_secs(9), test.full[&NodeId(4)].stopped()).await;
         stops(&test, reason.expect("the node stops in time")).await;
-        assert_eq!(test.cluster.snapshots(4).received(), 0, "the node kept no snapshot without state");
+        assert_eq!(
+            test.cluster.volume(4).snapshots().received(),
+            0,
+            "the node kept no snapshot without state"
+        );
         test.full[&NodeId(1)].remove_member(NodeId(4)).await.expect("the member is removed");
         test.crash(NodeId(4));
-        test.cluster.replace_disk(4, MemoryLog::new());
+        test.cluster.volume(4).replace_log(MemoryLog::new());
 
         test.start_witness(NodeId(4)).await.expect("the node starts");
         test.full[&NodeId(1)].add_learner(NodeId(4), address).await.expect("the node is added");
@@ -300,8 +304,9 @@ fn the_disk_of_a_witness_cannot_start_a_full_node() {
         for _ in 0..4 {
             test.write_some(&mut history).await;
         }
-        test.cluster.sleep(2).await;
-        let (log, snapshots) = (test.cluster.log(WITNESS.0), test.cluster.snapshots(WITNESS.0));
+        test.cluster.sleep(2000).await;
+        let (log, snapshots) =
+            (test.cluster.volume(WITNESS.0).log(), test.cluster.volume(WITNESS.0).snapshots());
         let (mut log, snapshots) = (log.copy(), snapshots.copy());
         let recovery =
             ClusterRecovery::inspect(&mut log, Some(&snapshots)).await.expect("the disk is intact");
@@ -309,7 +314,7 @@ fn the_disk_of_a_witness_cannot_start_a_full_node() {
         assert!(error.to_string().contains("is a witness"), "{error}");
 
         test.full[&NodeId(1)].remove_member(WITNESS).await.expect("the member is removed");
-        test.cluster.sleep(2).await;
+        test.cluster.sleep(2000).await;
         test.crash(WITNESS);
         let error =
             test.start_full(WITNESS).await.expect_err("the disk of a witness is rejected").to_string();

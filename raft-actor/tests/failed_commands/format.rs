@@ -7,7 +7,7 @@ use raft_actor::{
     types::HardState,
 };
 
-use super::site::{Command, FIXED, Site, is_skipped};
+use super::site::{Command, FIXED, FragileSite, is_skipped};
 use crate::support::simulate;
 
 /// The files of a single node, in postcard. Its log has a session, `Add(5)`, `Poison(1)` as its first
@@ -22,12 +22,12 @@ fn a_fixed_build_follows_the_stored_decisions_from_the_log_or_from_a_snapshot() 
         simulate(1, async |simulator| {
             let (hard_state, entries, snapshot, state, session): Files =
                 postcard::from_bytes(FIXTURE).unwrap();
-            let mut site = Site::new(&simulator, 1);
+            let site = FragileSite::new(&simulator, 1);
             let write = LogWrite { hard_state: Some(hard_state), entries, ..LogWrite::default() };
-            site.cluster.log(1).write(&[write]).await.unwrap();
+            site.volume(1).log().write(&[write]).await.unwrap();
             if has_snapshot {
-                site.cluster
-                    .snapshots(1)
+                site.volume(1)
+                    .snapshots()
                     .write(snapshot, Box::new(move |it| it.write_all(&state)))
                     .await
                     .unwrap();

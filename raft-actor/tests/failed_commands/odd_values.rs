@@ -16,11 +16,11 @@ use raft_actor::{
     sessions::{SessionCommand, SessionLimits, SessionOutput},
     state_machine::Records,
 };
-use raft_actor_testkit::{MemoryLog, SimRuntime};
+use raft_actor_testkit::{MemoryLog, SimRuntime, internal::site::Site};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::site::is_skipped;
-use crate::support::{MixedCluster, simulate};
+use crate::support::simulate;
 
 /// Panics in the trait that it names.
 #[derive(Debug, PartialEq)]
@@ -74,16 +74,13 @@ impl StateMachine for Odds {
 
 type OddNode = Node<Sessions<SerdeMachine<Odds>>>;
 
-async fn start<S: BatchStateMachine>(
-    simulator: &Arc<SimRuntime>,
-    state: fn() -> S,
-) -> (MixedCluster, Vec<Node<S>>) {
+async fn start<S: BatchStateMachine>(simulator: &Arc<SimRuntime>, state: fn() -> S) -> (Site, Vec<Node<S>>) {
     let mut config = Config::default();
     config.skip_panics = Some(true);
-    let cluster = MixedCluster::new(simulator, 3, config);
-    (1..=3).for_each(|node| cluster.replace_disk(node, MemoryLog::new().with_incarnation(node)));
+    let cluster: Site = Site::new(simulator, 3, config);
+    (1..=3).for_each(|node| cluster.volume(node).replace_log(MemoryLog::new().with_incarnation(node)));
     let nodes = join_all((1..=3).map(|node| cluster.start(node, state()))).await;
-    cluster.sleep(3).await;
+    cluster.sleep(3000).await;
     (cluster, nodes)
 }
 
@@ -174,7 +171,7 @@ fn a_failure_at_a_skipped_command_asks_for_a_fixed_build() {
     simulate(1, async |simulator| {
         let (cluster, nodes) = start(&simulator, || Wrapper).await;
         nodes[0].write(()).await.unwrap_err();
-        cluster.sleep(3).await;
+        cluster.sleep(3000).await;
         assert!(nodes[0].status().await.replication_error.unwrap().contains("no skip helps"));
     });
 }

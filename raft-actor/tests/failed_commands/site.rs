@@ -13,17 +13,18 @@ use std::{
 use futures_util::future::{join, join_all};
 use raft_actor::{
     ClusterTime, Config, Consistency, Digest, Node, NodeId, Position, ReadError, Sessions, SnapshotView,
-    StateMachine, StateMachineError, Status, WriteError,
-    runtime::{sleep, timeout},
+    StateMachine, StateMachineError, WriteError,
+    runtime::timeout,
     sessions::{SessionCommand, SessionOutput},
 };
 use raft_actor_testkit::{
     MemoryLog, SimRuntime,
     database::{DurableMachine, MemoryDatabase},
+    internal::site::{MACHINES, Site},
 };
 use serde::{Deserialize, Serialize};
 
-use crate::support::MixedCluster;
+use crate::support::deref_to_site;
 
 pub(super) const FRAGILE: bool = true;
 pub(super) const FIXED: bool = false;
@@ -115,94 +116,78 @@ impl StateMachine for Fragile {
 
 type Machine = Sessions<DurableMachine<Fragile>>;
 
-pub(super) struct Site {
-    pub(super) cluster: MixedCluster,
+/// A node, and whether its build is fragile.
+type Server = (Node<Machine>, Arc<AtomicBool>);
+
+pub(super) struct FragileSite {
+    site: Site<Server>,
     pub(super) has_databases: bool,
     size: u64,
-    nodes: BTreeMap<u64, (Node<Machine>, Arc<AtomicBool>)>,
     databases: BTreeMap<u64, MemoryDatabase>,
     counts: Arc<Counts>,
 }
+
+deref_to_site!(FragileSite, Server);
 
 pub(super) fn is_skipped<T>(result: &Result<T, WriteError>) -> bool {
     matches!(result, Err(WriteError::Rejected { reason }) if reason.contains("has skipped it"))
 }
 
-impl Site {
-    pub(super) fn new(simulator: &Arc<SimRuntime>, size: u64) -> Site {
-        let mut config = Config::default();
-        (config.skip_panics, config.trailing_entries) = (Some(true), 0);
-        let cluster = MixedCluster::new(simulator, size, config);
-        (1..=size).for_each(|node| cluster.replace_disk(node, MemoryLog::new().with_incarnation(node)));
-        let (nodes, databases, counts) = Default::default();
-        Site { cluster, has_databases: false, size, nodes, databases, counts }
+impl FragileSite {
+    pub(super) fn new(simulator: &SimRuntime, size: u64) -> FragileSite {
+        let site = Site::new(simulator, size, Config::default());
+        site.configure(|config| (config.skip_panics, config.trailing_entries) = (Some(true), 0));
+        (1..=size).for_each(|node| site.volume(node).replace_log(MemoryLog::new().with_incarnation(node)));
+        let databases = (1..=MACHINES).map(|node| (node, MemoryDatabase::default())).collect();
+        FragileSite { site, has_databases: false, size, databases, counts: Arc::default() }
     }
 
-    pub(super) async fn running(simulator: &Arc<SimRuntime>, build: bool) -> Site {
-        let mut site = Site::new(simulator, 3);
+    pub(super) async fn running(simulator: &SimRuntime, build: bool) -> FragileSite {
+        let site = FragileSite::new(simulator, 3);
         site.start_all(build).await;
         site
     }
 
     pub(super) fn ids(&self) -> Vec<u64> {
-        (1..=self.size).filter(|node| !self.cluster.witnesses.contains(&NodeId(*node))).collect()
+        (1..=self.size).filter(|node| !self.machine(1).witnesses.contains(&NodeId(*node))).collect()
     }
 
-    pub(super) async fn start_all(&mut self, build: bool) {
+    pub(super) async fn start_all(&self, build: bool) {
         for node in self.ids() {
             self.start(node, build).await;
         }
-        self.cluster.sleep(3).await;
+        self.sleep(3000).await;
     }
 
-    pub(super) async fn start(&mut self, node: u64, build: bool) {
+    pub(super) async fn start(&self, node: u64, build: bool) {
         let is_fragile = Arc::new(AtomicBool::new(build));
         let machine =
             Fragile { state: State::default(), is_fragile: is_fragile.clone(), counts: self.counts.clone() };
-        let database = self.has_databases.then(|| self.databases.entry(node).or_default().clone());
-        let started = self.cluster.start(node, Sessions::new(DurableMachine::new(machine, database))).await;
-        self.nodes.insert(node, (started, is_fragile));
-    }
-
-    pub(super) fn crash(&mut self, node: u64) {
-        self.cluster.crash(node);
-        self.nodes.remove(&node);
+        let database = self.has_databases.then(|| self.databases[&node].clone());
+        self.reset_work_time(node);
+        let started = self.site.start(node, Sessions::new(DurableMachine::new(machine, database))).await;
+        self.keep(node, (started, is_fragile));
     }
 
     /// Stops the nodes cleanly, at the same time.
-    pub(super) async fn stop(&mut self, nodes: &[u64]) {
+    pub(super) async fn stop(&self, nodes: &[u64]) {
         join_all(nodes.iter().map(async |node| self.node(*node).shutdown().await)).await;
         nodes.iter().for_each(|node| self.crash(*node));
     }
 
-    pub(super) async fn restart(&mut self, node: u64, build: bool) {
+    pub(super) async fn restart(&self, node: u64, build: bool) {
         self.crash(node);
         self.start(node, build).await;
-        self.cluster.sleep(2).await;
+        self.sleep(2000).await;
     }
 
     /// Changes the build without a restart, as if the node had started with it.
     pub(super) fn set_build(&self, node: u64, build: bool) {
-        self.nodes[&node].1.store(build, Relaxed);
+        self.server(node).1.store(build, Relaxed);
     }
 
     pub(super) fn node(&self, node: u64) -> Node<Machine> {
-        self.nodes[&node].0.clone()
-    }
-
-    pub(super) async fn status(&self, node: u64) -> Status {
-        self.node(node).status().await
-    }
-
-    pub(super) async fn leader(&self) -> u64 {
-        let (node, _) = self.nodes.first_key_value().unwrap();
-        self.status(*node).await.leader.expect("a node leads").0
-    }
-
-    /// Returns the leader and both followers.
-    pub(super) async fn roles(&self) -> [u64; 3] {
-        let leader = self.leader().await;
-        [leader, leader % 3 + 1, (leader + 1) % 3 + 1]
+        self.server(node).0
     }
 
     pub(super) async fn write(&self, node: u64, command: Command) -> Result<u64, WriteError> {
@@ -217,8 +202,8 @@ impl Site {
     }
 
     pub(super) async fn expect_sum(&self, sum: u64) {
-        self.cluster.sleep(3).await;
-        for node in self.nodes.keys() {
+        self.sleep(3000).await;
+        for node in self.servers().keys() {
             let error = self.status(*node).await.replication_error;
             assert_eq!(
                 (self.sum(*node, Consistency::Linearizable).await, error),
@@ -226,10 +211,6 @@ impl Site {
                 "node {node}"
             );
         }
-    }
-
-    pub(super) async fn wait(&self, milliseconds: u64) {
-        sleep(&*self.cluster.runtime, Duration::from_millis(milliseconds)).await;
     }
 
     /// Returns how often any node has called `apply`.
@@ -240,16 +221,17 @@ impl Site {
     /// Waits until each node has its first snapshot, so that it delays neither a command nor a rebuild.
     pub(super) async fn take_first_snapshots(&self) {
         self.write(self.leader().await, Command::Add(0)).await.unwrap();
-        for node in self.nodes.keys() {
+        for node in self.servers().keys() {
             self.node(*node).snapshot().await.unwrap();
         }
-        self.cluster.sleep(3).await;
+        self.sleep(3000).await;
     }
 
     /// Submits commands, and returns after some milliseconds.
     pub(super) async fn submit(&self, node: u64, commands: &[Command], milliseconds: u64) {
-        let writes = join(join_all(commands.iter().map(|it| self.write(node, *it))), self.wait(milliseconds));
-        timeout(&*self.cluster.runtime, Duration::from_millis(milliseconds), writes).await;
+        let writes =
+            join(join_all(commands.iter().map(|it| self.write(node, *it))), self.sleep(milliseconds));
+        timeout(&*self.runtime, Duration::from_millis(milliseconds), writes).await;
     }
 
     pub(super) fn panics(&self) -> u64 {

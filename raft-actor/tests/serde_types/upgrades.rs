@@ -1,19 +1,18 @@
 //! Rolling upgrades to a release that adds a field, and whose author has not thought of `version`.
 
-use std::{cell::RefCell, collections::BTreeMap, io, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, time::Duration};
 
 use futures_util::future::join_all;
 use raft_actor::{
     BatchStateMachine, Config, Node, NodeId, Position, Role, SerdeMachine, Sessions, StateMachine,
     StateMachineError, WriteError,
-    node::AnyNode,
     runtime::sleep,
     sessions::{SessionCommand, SessionLimits, SessionOutput},
 };
-use raft_actor_testkit::SimRuntime;
+use raft_actor_testkit::{SimRuntime, internal::site::Site};
 use serde::{Deserialize, Serialize};
 
-use crate::support::{MixedCluster, Sum, simulate};
+use crate::support::{Sum, deref_to_site, simulate};
 
 #[derive(PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type")]
@@ -77,47 +76,39 @@ fn owned(key: u8) -> Command {
     Command::Set { key, owner: Some("payments".to_owned()) }
 }
 
-struct Site {
-    cluster: MixedCluster,
-    nodes: RefCell<BTreeMap<NodeId, Arc<dyn AnyNode>>>,
+struct Releases {
+    site: Site,
 }
 
-impl Site {
-    fn new(simulator: &Arc<SimRuntime>) -> Site {
-        let mut config = Config::default();
-        config.trailing_entries = 1;
-        Site { cluster: MixedCluster::new(simulator, 3, config), nodes: RefCell::default() }
+deref_to_site!(Releases, ());
+
+impl Releases {
+    fn new(simulator: &SimRuntime) -> Releases {
+        let site = Site::new(simulator, 3, Config::default());
+        site.configure(|config| config.trailing_entries = 1);
+        Releases { site }
     }
 
     async fn start<S: BatchStateMachine + Default>(&self, id: u64) -> Node<S> {
-        let node = self.cluster.start(id, S::default()).await;
-        self.nodes.borrow_mut().insert(node.id(), Arc::new(node.clone()));
-        node
-    }
-
-    async fn stop<S: BatchStateMachine>(&self, node: Node<S>) {
-        node.shutdown().await;
-        self.cluster.network.detach(node.id());
+        self.site.start(id, S::default()).await
     }
 
     async fn upgrade<S: BatchStateMachine, T: BatchStateMachine + Default>(&self, node: Node<S>) -> Node<T> {
-        let id = node.id().0;
-        self.stop(node).await;
-        let node = self.start(id).await;
+        self.stop(node.id().0).await;
+        let node = self.start(node.id().0).await;
         self.settle().await;
         node
     }
 
     async fn settle(&self) {
-        self.cluster.sleep(3).await;
+        self.sleep(3000).await;
     }
 
     async fn elect<S: BatchStateMachine>(&self, node: &Node<S>) {
         self.settle().await;
-        let leader = node.status().await.leader.unwrap();
-        let leader = self.nodes.borrow()[&leader].clone();
-        if leader.id() != node.id() {
-            leader.transfer_leadership(Some(node.id())).await.unwrap();
+        let leader = self.leader().await;
+        if leader != node.id().0 {
+            self.replica(leader).transfer_leadership(Some(node.id())).await.unwrap();
             self.settle().await;
         }
         assert_eq!(node.status().await.role, Role::Leader);
@@ -133,7 +124,7 @@ fn assert_rejected(result: &Result<usize, WriteError>, cause: &str) {
 #[test]
 fn a_new_field_is_rejected_until_all_members_have_it_and_other_writes_continue() {
     simulate(1, async |simulator| {
-        let site = Site::new(&simulator);
+        let site = Releases::new(&simulator);
         let (one, two, three) =
             (site.start::<Old>(1).await, site.start::<Old>(2).await, site.start::<Old>(3).await);
         site.settle().await;
@@ -171,7 +162,7 @@ fn a_new_field_is_rejected_until_all_members_have_it_and_other_writes_continue()
 #[test]
 fn the_leader_notices_a_member_that_goes_back_to_the_old_build() {
     simulate(2, async |simulator| {
-        let site = Site::new(&simulator);
+        let site = Releases::new(&simulator);
         let (one, two, three) =
             (site.start::<New>(1).await, site.start::<New>(2).await, site.start::<New>(3).await);
         site.elect(&one).await;
@@ -186,11 +177,11 @@ fn the_leader_notices_a_member_that_goes_back_to_the_old_build() {
 fn an_old_member_that_was_absent_waits_and_names_the_field() {
     for takes_snapshot in [false, true] {
         simulate(3, async |simulator| {
-            let site = Site::new(&simulator);
+            let site = Releases::new(&simulator);
             let (one, _two, three) =
                 (site.start::<New>(1).await, site.start::<New>(2).await, site.start::<Old>(3).await);
             site.elect(&one).await;
-            site.cluster.network.partition(NodeId(1), NodeId(3));
+            site.network.partition(NodeId(1), NodeId(3));
             for key in 1..=5 {
                 assert_eq!(one.write(owned(key)).await, Ok(key.into()));
             }
@@ -198,7 +189,7 @@ fn an_old_member_that_was_absent_waits_and_names_the_field() {
                 site.settle().await;
                 one.snapshot().await.unwrap();
             }
-            site.cluster.network.heal();
+            site.network.heal();
             site.settle().await;
             let error = three.status().await.replication_error.expect("the node reports its problem");
             let field = if takes_snapshot { r#"field "owners""# } else { r#"field "owner""# };
@@ -236,7 +227,7 @@ fn an_application_switches_from_postcard_and_keeps_its_log_snapshots_and_session
     type Before = Sessions<Sum>;
     type After = Sessions<SerdeMachine<SerdeSum>>;
     simulate(4, async |simulator| {
-        let site = Site::new(&simulator);
+        let site = Releases::new(&simulator);
         let (one, two, three) =
             (site.start::<Before>(1).await, site.start::<Before>(2).await, site.start::<Before>(3).await);
         site.settle().await;
@@ -267,13 +258,13 @@ fn an_application_switches_from_postcard_and_keeps_its_log_snapshots_and_session
 #[test]
 fn a_write_waits_for_the_response_of_a_member_that_has_just_connected() {
     simulate(5, async |simulator| {
-        let site = Site::new(&simulator);
+        let site = Releases::new(&simulator);
         let (one, _two, three) =
             (site.start::<New>(1).await, site.start::<New>(2).await, site.start::<New>(3).await);
         site.elect(&one).await;
-        site.stop(three).await;
+        site.stop(three.id().0).await;
         site.settle().await;
-        site.cluster.network.slow(NodeId(3), NodeId(1), Duration::from_millis(80));
+        site.network.slow(NodeId(3), NodeId(1), Duration::from_millis(80));
         let _three = site.start::<Old>(3).await;
         while one.status().await.unreachable.contains(&NodeId(3)) {
             sleep(&*simulator, Duration::from_millis(1)).await;
