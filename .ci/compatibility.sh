@@ -82,6 +82,7 @@ create_old_workspace() {
     for package in docs example-app/booking "${old_separate_workspaces[@]}"; do
         # With the same version, cargo would confuse their build outputs with those of the current packages.
         sed -i "s/^version\b.*/version = \"$baseline\"/" "$1/$package/Cargo.toml"
+        sed -i 's|raft-net-http/harness|example-app/harness|' "$1/$package/Cargo.toml"
     done
     for package in "${old_separate_workspaces[@]}"; do
         sed -i "s|\"\.\./\.\./|\"$PWD/|" "$1/$package/Cargo.toml"
@@ -93,7 +94,7 @@ create_old_workspace() {
     sed -i 's/^name = "slow"/name = "old-booking"/' "$1/example-app/booking/Cargo.toml"
     cp Cargo.lock "$1"
     ln -s "$PWD"/{Cargo.toml,raft-*} "$1"
-    ln -s "$PWD"/example-app/{Cargo.toml,counter,src,tests} "$1/example-app"
+    ln -s "$PWD"/example-app/{Cargo.toml,counter,harness,src,tests,torture} "$1/example-app"
 }
 
 step_old_programs() {

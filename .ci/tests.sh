@@ -122,7 +122,7 @@ step_counts() {
     need_program valgrind valgrind
     cargo run --release --quiet --manifest-path "$manifest"
     # A whole write, with real processes. Its batches vary, so these limits are about a tenth above the counts.
-    manifest=raft-net-http/benches/benchmark/Cargo.toml
+    manifest=example-app/benches/benchmark/Cargo.toml
     lock_as_the_workspace "$manifest"
     cargo build --release --quiet --manifest-path "$manifest"
     local counts=("$CARGO_TARGET_DIR/release/benchmark" counts --rounds 1)

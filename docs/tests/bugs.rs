@@ -38,7 +38,7 @@ fn sources(directory: &Path, texts: &mut String) {
 /// Returns the source of all tests in the workspace.
 fn tests() -> String {
     let mut texts = String::new();
-    let nested = ["raft-net-http/service", "raft-net-http/torture"];
+    let nested = ["raft-net-http/service", "example-app/torture"];
     for package in ["raft-actor", "raft-storage-file", "raft-net-http", "example-app"].iter().chain(&nested) {
         for directory in ["src", "tests"] {
             sources(&root().join(package).join(directory), &mut texts);
@@ -75,7 +75,8 @@ fn every_script_and_test_on_the_page_exists() {
 #[test]
 fn every_mutant_names_an_existing_test() {
     let tests = tests();
-    let patches = fs::read_dir(root().join("raft-actor/testkit/mutants")).expect("the directory can be read");
+    let patches =
+        fs::read_dir(root().join("raft-actor/test-tools/mutants")).expect("the directory can be read");
     let mut problems = Vec::new();
     for path in patches.map(|entry| entry.expect("the directory can be read").path()) {
         let patch = fs::read_to_string(&path).expect("the file is text");

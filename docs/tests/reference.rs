@@ -16,8 +16,14 @@ use crate::{book::pages::assert_current, figure_2::read};
 const PAGES: [&str; 5] = ["cli", "configuration", "errors", "http-api", "metrics"];
 
 /// The files that define errors.
-const ERRORS: [&str; 6] =
-    ["error", "membership", "transfer_error", "storage", "node/recovery", "shards/state/map"];
+const ERRORS: [&str; 6] = [
+    "model/error",
+    "model/membership",
+    "model/transfer_error",
+    "model/error/causes",
+    "node/recovery",
+    "shards/state/map",
+];
 
 /// The tables of settings: the subject of each, and its keys.
 const SETTINGS: [(&str, &str); 12] = [
@@ -336,7 +342,7 @@ fn every_field_of_config_has_a_key_and_documents_its_default() {
     let actual = format!("{:#?}", Config::default());
     let actual: BTreeMap<&str, &str> =
         actual.lines().filter_map(|line| line.trim().trim_end_matches(',').split_once(": ")).collect();
-    let fields = documented(&read("raft-actor/src/config.rs"), "pub struct Config");
+    let fields = documented(&read("raft-actor/src/model/config.rs"), "pub struct Config");
     assert_eq!(fields.len(), actual.len());
     // The page says where the fields of `Config` begin.
     let keys = DEFINITIONS.iter().map(|setting| setting.name.trim_end_matches("_ms"));

@@ -16,7 +16,7 @@ mod view;
 use std::{fs, path::PathBuf};
 
 use board::draw;
-use raft_actor_testkit::internal::script;
+use raft_test_tools::script;
 
 use super::book::{pages, report};
 

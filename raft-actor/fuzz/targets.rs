@@ -6,7 +6,7 @@ use raft_actor::{
     state_machine::{BatchStateMachine, Position, Records, StateMachine, StateMachineError},
     types::{ClusterTime, LogId, LogIndex, Term},
 };
-use raft_actor_testkit::internal::script;
+use raft_test_tools::script;
 
 /// Reads a session table as if it came from a snapshot. The table is either rejected, or written back
 /// unchanged. In the second case, further commands can be applied to it.

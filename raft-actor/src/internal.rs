@@ -7,42 +7,49 @@ use std::{
 };
 
 pub use crate::{
-    client::keyed::KeyRefusal,
-    error::{postcard_error::PostcardError, shortage::is_shortage, wording::*},
+    codec::{
+        comparison::check_unchanged,
+        digest::{build_id, build_of, request_fingerprint, request_hash},
+        message_pack::command_text,
+    },
+    environment::runtime::time::Backoff,
+    model::{
+        error::{postcard_error::PostcardError, shortage::is_shortage, wording::*},
+        receipt::{is_receipt, read_receipt},
+        status::{problems::*, release::*},
+    },
     node::{
         archive::BackupNode,
+        client::keyed::KeyRefusal,
         creation::{has_begun_with, has_history},
         feed::FeedHistory,
         survey::{ReplicaContents, StoredReplica},
     },
-    receipt::{is_receipt, read_receipt},
-    replica::keys::KeyedRequest,
-    runtime::time::Backoff,
-    state_machine::{
-        allowance::Allowance,
-        backend::{
-            AnswerInView, Backend, DatabaseFailure, DatabaseMonitor, DatabaseWork, ReadView, SharedMonitor,
+    state::{
+        exactly_once::keys::KeyedRequest,
+        state_machine::{
+            allowance::Allowance,
+            backend::{
+                AnswerInView, Backend, DatabaseFailure, DatabaseMonitor, DatabaseWork, ReadView,
+                SharedMonitor,
+            },
+            blame::outside_command,
+            info::MachineInfo,
+            key_backend::{CHUNK_PREFIX, ChunkReader, ChunkStore, KEY_PREFIX, KeyBackend, VisitChunk},
+            named_outbox::outbox_name,
+            records::{KeyRecords, POSITION, position_in},
+            result::{add_changed_row, is_first_application},
+            tables::{ApplyCorrection, Corrected, CorrectedRow, Correction, TableInfo, TableState},
         },
-        blame::outside_command,
-        comparison::check_unchanged,
-        digest::{build_id, build_of, request_fingerprint, request_hash},
-        info::MachineInfo,
-        key_backend::{CHUNK_PREFIX, ChunkReader, ChunkStore, KEY_PREFIX, KeyBackend, VisitChunk},
-        message_pack::command_text,
-        named_outbox::outbox_name,
-        records::{KeyRecords, POSITION, position_in},
-        result::{add_changed_row, is_first_application},
-        tables::{ApplyCorrection, Corrected, CorrectedRow, Correction, TableInfo, TableState},
     },
-    status::{problems::*, release::*},
 };
 
 pub mod actor {
-    pub use crate::runtime::{actor::*, mailbox::*};
+    pub use crate::environment::runtime::{actor::*, mailbox::*};
 }
 
 pub mod backup {
-    pub use crate::backup::layout::*;
+    pub use crate::codec::backup_file::layout::*;
 }
 
 pub mod backups {
@@ -59,7 +66,7 @@ pub mod backups {
 }
 
 pub mod execution {
-    pub use crate::{executed::*, state_machine::execution::*};
+    pub use crate::{model::executed::*, state::state_machine::execution::*};
 }
 
 pub mod host {
@@ -70,15 +77,15 @@ pub mod host {
 }
 
 pub mod missing {
-    pub use crate::status::missing::*;
+    pub use crate::model::status::missing::*;
 }
 
 pub mod notation {
-    pub use crate::notation::*;
+    pub use crate::actors::trace::notation::*;
 }
 
 pub mod offline {
-    pub use crate::offline::*;
+    pub use crate::backups::offline::*;
 }
 
 /// Flushes the directory of a backup or an export. Some shares refuse that, and offer nothing in its place.
@@ -91,9 +98,9 @@ pub fn sync_shared_directory(directory: &Path) -> io::Result<()> {
 
 /// Describes an error or a panic of the application in one line of limited length.
 pub fn reason_of(failure: std::thread::Result<crate::StateMachineError>) -> String {
-    crate::state_machine::reason_of(failure)
+    crate::codec::guard::reason_of(failure)
 }
 
 pub fn panic_message(panic: &(dyn std::any::Any + Send)) -> &str {
-    crate::error::panic_message(panic)
+    crate::model::error::panic_message(panic)
 }

@@ -13,88 +13,64 @@
 //!   [`Runtime`](runtime::Runtime): the parts that you can replace, each with its contract.
 //! - [`core`]: makes every Raft decision, and does no I/O. An [`observer`] receives each of its steps.
 
-// Terms that all other modules use.
-pub mod entry;
-mod executed;
-mod extensions;
-pub mod membership;
-pub mod message;
-mod receipt;
-mod stored;
-pub mod types;
-
-// Plain data.
-pub mod config;
-pub mod error;
-pub mod meters;
-pub mod status;
-
-// Traits that connect a node to the outside.
-pub mod runtime;
-mod snapshot;
-pub mod state_machine;
-pub mod storage;
-mod transfer_error;
-pub mod transport;
-
-// Raft's decisions.
-pub mod core;
-mod notation;
-pub mod observer;
-pub mod trace;
-
-// The running node.
-pub(crate) mod actors;
-pub mod backup;
-pub mod events;
-pub mod node;
-pub(crate) mod shutdown;
-
-// For applications.
+// ARCHITECTURE.md says what each folder holds, and which ones it may import.
+mod actors;
 mod backups;
-pub mod client;
-pub mod groups;
+mod codec;
+pub mod core;
+mod environment;
 mod host;
-mod replica;
-pub mod sessions;
+mod model;
+pub mod node;
 pub mod shards;
+mod state;
 
 // For our other crates.
 #[doc(hidden)]
 pub mod internal;
-mod offline;
 
-// For the data of earlier releases.
-mod old_data;
-
-// For actix users.
+// The public modules inside the folders.
 #[cfg(feature = "actix")]
-pub mod actix;
-
-#[cfg(feature = "actix")]
-pub use runtime::ActixRuntime;
-#[cfg(feature = "tokio")]
-pub use runtime::TokioRuntime;
+#[doc(inline)]
+pub use node::actix;
+#[doc(inline)]
 pub use {
-    client::{Client, ClientConfig, Producer},
-    config::Config,
-    entry::SnapshotView,
-    error::{ClientError, ReadError, StartError, WriteError},
-    groups::Groups,
-    membership::{Membership, MembershipChange},
-    meters::Meters,
+    actors::{events, observer, trace},
+    codec::backup_file as backup,
+    environment::{runtime, storage, transport},
+    model::{config, entry, error, membership, message, meters, status, types},
+    node::{client, groups},
+    state::{sessions, state_machine},
+};
+
+#[cfg(feature = "actix")]
+pub use environment::runtime::ActixRuntime;
+#[cfg(feature = "tokio")]
+pub use environment::runtime::TokioRuntime;
+pub use {
+    model::{
+        config::Config,
+        entry::SnapshotView,
+        error::{ClientError, ReadError, StartError, WriteError},
+        membership::{Membership, MembershipChange},
+        meters::Meters,
+        status::Status,
+        types::{ClusterId, ClusterTime, GroupId, LogId, LogIndex, NodeId, Role, ShardId, Term, Unsupported},
+    },
     node::{
         Consistency, FeedError, FeedEvent, FeedReader, Leading, Node, NodeBuilder, RetryAfter,
         ShutdownOutcome,
+        client::{Client, ClientConfig, Producer},
+        groups::Groups,
     },
-    sessions::Sessions,
     shards::{ShardClient, Sharded, ShardedNode},
-    state_machine::{
-        Batch, BatchStateMachine, Digest, Encoding, Feed, FeedView, NamedOutbox, Outbox, OutboxFull,
-        Position, Queries, SerdeMachine, StateMachine, StateMachineError, Transient,
+    state::{
+        sessions::Sessions,
+        state_machine::{
+            Batch, BatchStateMachine, Digest, Encoding, Feed, FeedView, NamedOutbox, Outbox, OutboxFull,
+            Position, Queries, SerdeMachine, StateMachine, StateMachineError, Transient,
+        },
     },
-    status::Status,
-    types::{ClusterId, ClusterTime, GroupId, LogId, LogIndex, NodeId, Role, ShardId, Term, Unsupported},
 };
 
 /// The release of this framework, such as `0.1.3`. It is unrelated to the version of an application's

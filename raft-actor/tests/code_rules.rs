@@ -2,145 +2,16 @@
 
 mod adapters;
 mod cycles;
+mod folders;
 mod hidden_items;
-mod http_layers;
 mod imports;
+mod layers;
 
 use std::{
     collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
 };
-
-/// Modules of raft-actor, the modules that they may import, and the reason.
-struct Layer {
-    modules: &'static [&'static str],
-    imports: &'static [&'static [&'static str]],
-    reason: &'static str,
-}
-
-const DATA: &[&str] = &[
-    "types",
-    "entry",
-    "membership",
-    "message",
-    "receipt",
-    "executed",
-    "config",
-    "status",
-    "meters",
-    "error",
-    "stored",
-    "extensions",
-    "snapshot",
-    "transfer_error",
-];
-const TRAITS: &[&str] = &["storage", "state_machine", "transport", "runtime"];
-const CORE: &[&str] = &["core"];
-const BACKUP: &[&str] = &["backup"];
-const REPLICA: &[&str] = &["replica", "sessions"];
-const TOOLS: &[&str] = &["observer", "notation", "trace"];
-const EVENTS: &[&str] = &["events", "shutdown"];
-
-const LAYERS: &[Layer] = &[
-    Layer {
-        modules: &[
-            "types",
-            "entry",
-            "membership",
-            "message",
-            "receipt",
-            "executed",
-            "config",
-            "status",
-            "meters",
-            "stored",
-            "extensions",
-            "snapshot",
-            "transfer_error",
-        ],
-        imports: &[DATA],
-        reason: "basic types and plain data do not depend on the rest",
-    },
-    Layer {
-        modules: &["error"],
-        imports: &[DATA, &["storage", "state_machine"]],
-        reason: "an error contains only its cause",
-    },
-    Layer {
-        modules: TRAITS,
-        imports: &[DATA],
-        reason: "a user can replace the implementation of one trait alone",
-    },
-    Layer { modules: CORE, imports: &[DATA], reason: "the core is a deterministic state machine" },
-    Layer {
-        modules: TOOLS,
-        imports: &[DATA, CORE, TOOLS],
-        reason: "these tools only show what the core does",
-    },
-    Layer {
-        modules: EVENTS,
-        imports: &[DATA, CORE, EVENTS, &["runtime"]],
-        reason: "events describe a node, but do not control it",
-    },
-    Layer {
-        modules: &["actors"],
-        imports: &[DATA, TRAITS, CORE, EVENTS, &["observer"]],
-        reason: "actors connect the core with the traits, and only the node starts them",
-    },
-    Layer { modules: BACKUP, imports: &[DATA], reason: "a tool can read a backup without a node" },
-    Layer {
-        modules: REPLICA,
-        imports: &[DATA, REPLICA, &["state_machine"]],
-        reason: "sessions wrap a state machine, and need no other part of a node",
-    },
-    Layer {
-        modules: &["client", "actix"],
-        imports: &[DATA, TRAITS, EVENTS, REPLICA, &["node"]],
-        reason: "they use a node through its public methods, as an application does",
-    },
-    Layer {
-        modules: &["groups"],
-        imports: &[DATA, TRAITS, &["node", "observer"]],
-        reason: "groups connect nodes, and know nothing about Raft",
-    },
-    Layer {
-        modules: &["shards"],
-        imports: &[DATA, TRAITS, BACKUP, REPLICA, &["node", "groups", "client"]],
-        reason: "shards are an application of groups, and know nothing about Raft",
-    },
-    Layer {
-        modules: &["host"],
-        imports: &[DATA, TRAITS, &["node", "groups", "shards"]],
-        reason: "a host starts its groups on any runtime, transport and storage",
-    },
-    Layer {
-        modules: &["offline"],
-        imports: &[DATA, TRAITS, CORE, BACKUP, REPLICA, &["actors", "shards"]],
-        reason: "the offline tools read and apply what a node has stored, and start no node",
-    },
-    Layer {
-        modules: &["backups"],
-        imports: &[DATA, TRAITS, EVENTS, BACKUP, &["node", "groups", "shards", "host", "offline"]],
-        reason: "backups use a node through its handle, and a destination through its trait",
-    },
-    Layer {
-        modules: &["node"],
-        imports: &[DATA, TRAITS, CORE, TOOLS, EVENTS, BACKUP, &["actors"]],
-        reason: "the node combines all parts, but does not need the code that uses it",
-    },
-    Layer {
-        modules: &["internal"],
-        imports: &[
-            DATA,
-            TRAITS,
-            BACKUP,
-            REPLICA,
-            &["node", "notation", "client", "groups", "shards", "host", "offline", "backups"],
-        ],
-        reason: "our other crates control a node only through its handles",
-    },
-];
 
 /// Words that must not appear in the code of certain folders.
 const FORBIDDEN: &[(&[&str], &[&str], &str)] = &[
@@ -167,10 +38,8 @@ const FORBIDDEN: &[(&[&str], &[&str], &str)] = &[
             "raft-actor/src/core/",
             "raft-actor/src/actors/",
             "raft-actor/src/backups",
-            "raft-actor/src/client",
-            "raft-actor/src/groups",
             "raft-actor/src/node",
-            "raft-actor/src/replica",
+            "raft-actor/src/state/exactly_once",
             "raft-actor/src/shards",
             "raft-actor/testkit/src/simul",
         ],
@@ -214,61 +83,9 @@ fn code_of(source: &str) -> String {
     source.lines().map(|line| line.split("//").next().unwrap_or_default()).collect::<Vec<_>>().join("\n")
 }
 
-/// Returns the modules that follow `crate::` in the code. Of `crate::{a::B, c::{D, E}}`, these are `a` and
-/// `c`.
-fn imported_modules(code: &str) -> BTreeSet<String> {
-    let first_word = |text: &str| {
-        text.trim_start().chars().take_while(|c| *c == '_' || c.is_alphanumeric()).collect::<String>()
-    };
-    let mut modules = BTreeSet::new();
-    for after in code.split("crate::").skip(1) {
-        let Some(group) = after.strip_prefix('{') else {
-            modules.insert(first_word(after));
-            continue;
-        };
-        let mut depth = 0;
-        modules.insert(first_word(group));
-        for (at, c) in group.char_indices() {
-            match c {
-                '{' => depth += 1,
-                '}' if depth == 0 => break,
-                '}' => depth -= 1,
-                ',' if depth == 0 => drop(modules.insert(first_word(&group[at + 1..]))),
-                _ => {}
-            }
-        }
-    }
-    modules
-}
-
 #[track_caller]
 fn assert_none(errors: &[String]) {
     assert!(errors.is_empty(), "{} errors:\n{}", errors.len(), errors.join("\n"));
-}
-
-#[test]
-fn modules_import_only_what_their_layer_allows() {
-    let mut errors = Vec::new();
-    let known: BTreeSet<&str> = LAYERS.iter().flat_map(|layer| layer.modules).copied().collect();
-    for (path, source) in files(&[".rs"]) {
-        let Some(module) = path.strip_prefix("raft-actor/src/") else { continue };
-        // A module in `old_data` belongs to the layer of the module with the same name.
-        let (module, source) = (module.trim_start_matches("old_data/"), source.replace("old_data::", ""));
-        let module = module.split('/').next().unwrap_or_default().trim_end_matches(".rs");
-        let Some(layer) = LAYERS.iter().find(|layer| layer.modules.contains(&module)) else {
-            if !["lib", "old_data"].contains(&module) {
-                errors.push(format!("{path}: add the module `{module}` to a layer in {}", file!()));
-            }
-            continue;
-        };
-        for import in imported_modules(&code_of(&source)) {
-            let is_allowed = import == module || layer.imports.iter().any(|group| group.contains(&&*import));
-            if known.contains(&*import) && !is_allowed {
-                errors.push(format!("{path}: `{module}` must not import `{import}`: {}", layer.reason));
-            }
-        }
-    }
-    assert_none(&errors);
 }
 
 #[test]
@@ -276,7 +93,7 @@ fn code_uses_no_forbidden_types_and_functions() {
     let mut errors = Vec::new();
     for (path, source) in files(&[".rs"]) {
         for (folders, words, reason) in FORBIDDEN {
-            if folders.iter().any(|folder| path.replace("old_data/", "").starts_with(folder)) {
+            if folders.iter().any(|folder| path.starts_with(folder)) {
                 let code = code_of(&source);
                 let used = words.iter().filter(|word| contains_word(&code, word));
                 errors.extend(used.map(|word| format!("{path}: `{word}` is forbidden here: {reason}")));
@@ -291,7 +108,10 @@ fn the_libraries_create_alarms_only_from_their_list() {
     let mut files = files(&[".rs"]);
     files.retain(|(path, _)| path.starts_with("raft-") && path.contains("/src/") && !path.contains("test"));
     files.retain(|(_, source)| code_of(source).contains("Alarm::new("));
-    assert_eq!(Vec::from_iter(files.iter().map(|it| it.0.as_str())), ["raft-actor/src/status/problems.rs"]);
+    assert_eq!(
+        Vec::from_iter(files.iter().map(|it| it.0.as_str())),
+        ["raft-actor/src/model/status/problems.rs"]
+    );
 }
 
 fn contains_word(text: &str, word: &str) -> bool {
@@ -312,11 +132,7 @@ fn lines_have_at_most_110_columns() {
 }
 
 #[test]
-fn imports_and_words_are_recognized() {
-    let code =
-        "use crate::{types::{Term, Time}, core::Raft};\nfn f() { crate::actors::run() } // crate::node";
-    let expected = ["actors", "core", "types"].map(str::to_owned);
-    assert_eq!(imported_modules(&code_of(code)), BTreeSet::from(expected));
+fn only_whole_words_are_recognized() {
     assert!(contains_word("let x: HashMap<A, B>;", "HashMap") && !contains_word("MyHashMap", "HashMap"));
 }
 

@@ -3,11 +3,8 @@
 //! long.
 
 use raft_actor::{core::Input, types::Term};
-use raft_actor_testkit::{
-    internal::search::{Bounds, Report, search, search_with},
-    invariants::COMMITTED_IS_ON_A_QUORUM,
-    seeds,
-};
+use raft_actor_testkit::{invariants::COMMITTED_IS_ON_A_QUORUM, seeds};
+use raft_test_tools::search::{Bounds, Report, search, search_with};
 
 #[track_caller]
 fn run(bounds: Bounds) -> Report {

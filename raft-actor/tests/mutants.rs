@@ -1,12 +1,12 @@
-//! Checks that the patch of every known bug still applies. The program `mutants` of the test kit checks that
-//! the tests find the bugs.
+//! Checks that the patch of every known bug still applies. The program `mutants` checks that the tests find
+//! the bugs.
 
-#[path = "../testkit/src/bin/mutants/schemata.rs"]
+#[path = "../test-tools/src/bin/mutants/schemata.rs"]
 mod schemata;
 
 use std::{fs, path::Path};
 
-use raft_actor_testkit::internal::Mutant;
+use raft_test_tools::mutants::Mutant;
 
 #[test]
 fn every_patch_applies() {
@@ -14,7 +14,11 @@ fn every_patch_applies() {
     let mutants = Mutant::all(root).unwrap_or_else(|error| panic!("{error}"));
     let apply = |mutant| schemata::combine(mutant, |file| fs::read_to_string(root.join(file)));
     let errors: Vec<String> = mutants.chunks(1).filter_map(|mutant| apply(mutant).err()).collect();
-    assert!(errors.is_empty(), "update these patches in raft-actor/testkit/mutants:\n{}", errors.join("\n"));
+    assert!(
+        errors.is_empty(),
+        "update these patches in raft-actor/test-tools/mutants:\n{}",
+        errors.join("\n")
+    );
     assert!(!mutants.is_empty());
 }
 

@@ -3,7 +3,7 @@
 
 use std::{fs, path::PathBuf};
 
-use raft_actor_testkit::internal::script::{frames, run};
+use raft_test_tools::script::{frames, run};
 
 fn directory() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("scripts")

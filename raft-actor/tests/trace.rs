@@ -17,7 +17,8 @@ use raft_actor::{
     trace::{Record, TextFormat, Trace, merge},
     types::{NodeId, Role},
 };
-use raft_actor_testkit::{Cluster, SimRuntime, internal::TraceHash};
+use raft_actor_testkit::{Cluster, SimRuntime};
+use raft_test_tools::trace_hash::TraceHash;
 
 use crate::support::Sum;
 

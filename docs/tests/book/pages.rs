@@ -84,7 +84,7 @@ pub(super) fn book_and_appendices() -> Vec<Page> {
         "raft-actor/trace-format.md",
         "raft-net-http/DESIGN.md",
         "raft-net-http/FORMAT.md",
-        "raft-net-http/benches/README.md",
+        "example-app/benches/README.md",
         "raft-storage-file/DESIGN.md",
         "raft-storage-file/FORMAT.md",
     ];

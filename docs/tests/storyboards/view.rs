@@ -10,7 +10,7 @@ use raft_actor::{
     message::{AppendEntries, AppendOutcome, Message},
     types::{LogId, LogIndex, NodeId, Role},
 };
-use raft_actor_testkit::internal::{
+use raft_test_tools::{
     bare_cores::{BareCores, CoreNode, Event},
     script::Frame,
 };

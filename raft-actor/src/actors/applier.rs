@@ -56,22 +56,27 @@ use self::{
 };
 use super::messages::{Condition, EntryWaiter, Read, ToApplier, ToConsensus, ToSnapshotter};
 use crate::{
-    config::Config,
+    codec::{guard::guarded, own_check::OwnCheck},
     core::Input,
-    entry::{SnapshotMeta, SnapshotView},
-    error::{SnapshotError, WriteError, panic_message, wording::PANICKED},
-    membership::{Membership, decision::ApplyFailure},
-    runtime::{
-        actor::{Actor, Context, yield_once},
-        mailbox::Addr,
-        on_worker, sleep,
+    environment::{
+        runtime::{
+            actor::{Actor, Context, yield_once},
+            mailbox::Addr,
+            on_worker, sleep,
+        },
+        storage::{SnapshotStorage, StorageError},
     },
-    state_machine::{
-        Allowance, DeadlineMeter, OwnCheck, Records, SharedMonitor, StateMachineError, guarded,
-        position_record, take_failed_outside,
+    model::{
+        config::Config,
+        entry::{SnapshotMeta, SnapshotView},
+        error::{SnapshotError, WriteError, panic_message, wording::PANICKED},
+        membership::{Membership, decision::ApplyFailure},
+        types::{ClusterTime, LogId, LogIndex, Time},
     },
-    storage::{SnapshotStorage, StorageError},
-    types::{ClusterTime, LogId, LogIndex, Time},
+    state::state_machine::{
+        Allowance, DeadlineMeter, Records, SharedMonitor, StateMachineError, position_record,
+        take_failed_outside,
+    },
 };
 
 /// How long the state machine works on the thread of the actors before it lets them run. A fraction of a

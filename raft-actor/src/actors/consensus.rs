@@ -37,23 +37,23 @@ use self::{
 };
 use super::messages::{ConnectionChange, ToApplier, ToConsensus, ToElectionTimer, ToLogStore, ToSnapshotter};
 use crate::{
-    config::Config,
+    actors::{events::EventKind, observer::Observer, shutdown_state::ShutdownState},
     core::{Effects, Input, LogReader, Raft, Unarchived},
-    entry::{Entries, SnapshotMeta},
-    error::{ReadError, SnapshotError, WriteError},
-    events::EventKind,
-    message::{Envelope, Message},
-    meters::Meters,
-    observer::Observer,
-    runtime::{
+    environment::runtime::{
         Permits,
         actor::{Actor, Context},
         mailbox::Addr,
     },
-    shutdown::ShutdownState,
-    state_machine::MachineType,
-    status::Status,
-    types::{LogIndex, NodeId, Role, Time},
+    model::{
+        config::Config,
+        entry::{Entries, SnapshotMeta},
+        error::{ReadError, SnapshotError, WriteError},
+        message::{Envelope, Message},
+        meters::Meters,
+        status::Status,
+        types::{LogIndex, NodeId, Role, Time},
+    },
+    state::state_machine::MachineType,
 };
 
 pub(crate) struct Consensus {

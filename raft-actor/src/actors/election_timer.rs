@@ -6,11 +6,11 @@
 
 use super::messages::{ToConsensus, ToElectionTimer};
 use crate::{
-    runtime::{
+    environment::runtime::{
         actor::{Actor, Context},
         mailbox::Addr,
     },
-    types::Time,
+    model::types::Time,
 };
 
 pub(crate) struct ElectionTimer {

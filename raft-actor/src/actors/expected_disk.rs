@@ -1,7 +1,7 @@
 //! Decides whether a connection has reached the right process. A member is an id and a disk, and a transport
 //! checks only the id.
 
-use crate::{transport::TransportError, types::NodeId};
+use crate::{environment::transport::TransportError, model::types::NodeId};
 
 /// The processes that may be at the other end of the connection to one peer. The default accepts all.
 #[derive(Clone, Default, PartialEq, Eq)]

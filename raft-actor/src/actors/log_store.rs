@@ -12,14 +12,18 @@ use std::{collections::VecDeque, io, time::Duration};
 use super::messages::{ToConsensus, ToLogStore};
 use crate::{
     core::{Input, LogReader},
-    entry::{Entry, LogWrite, Payload},
-    runtime::{
-        actor::{Actor, Context},
-        mailbox::Addr,
+    environment::{
+        runtime::{
+            actor::{Actor, Context},
+            mailbox::Addr,
+        },
+        storage::{Erasure, LogStorage, StorageError},
     },
-    state_machine::SharedMonitor,
-    storage::{Erasure, LogStorage, StorageError},
-    types::{HardState, LogId, LogIndex, Term},
+    model::{
+        entry::{Entry, LogWrite, Payload},
+        types::{HardState, LogId, LogIndex, Term},
+    },
+    state::state_machine::SharedMonitor,
 };
 
 /// The longest time between two attempts while the disk is full.

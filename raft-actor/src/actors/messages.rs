@@ -17,24 +17,30 @@ pub(crate) use self::{
 };
 use super::expected_disk::ExpectedDisk;
 use crate::{
+    actors::events::Subscriber,
+    codec::digest::FieldSums,
     core::{Input, LogReader, Unarchived},
-    entry::{Entries, LogWrite, SnapshotMeta, SnapshotView},
-    error::{DigestError, SnapshotError},
-    events::Subscriber,
-    membership::{
-        ChangeError, MembershipChange, TransferError,
-        decision::{ApplyFailure, Decision},
+    environment::{
+        runtime::{Slot, Slots, Watch, mailbox::Addr},
+        storage::{Erasure, Findings, StorageError},
     },
-    message::{Envelope, IdentityMismatch, Message},
-    meters::Meters,
-    receipt::{EntryResult, Mismatch},
-    runtime::{Slot, Slots, Watch, mailbox::Addr},
-    state_machine::SharedMonitor,
-    state_machine::execution::{RunOrder, RunResult},
-    state_machine::{DatabaseMonitor, digest::FieldSums},
-    status::{StateDigest, Status},
-    storage::{Erasure, Findings, StorageError},
-    types::{ClusterTime, LogId, LogIndex, NodeId, SenderIdentity, Term, Time},
+    model::{
+        entry::{Entries, LogWrite, SnapshotMeta, SnapshotView},
+        error::{DigestError, SnapshotError},
+        membership::{
+            ChangeError, MembershipChange, TransferError,
+            decision::{ApplyFailure, Decision},
+        },
+        message::{Envelope, IdentityMismatch, Message},
+        meters::Meters,
+        receipt::{EntryResult, Mismatch},
+        status::{StateDigest, Status},
+        types::{ClusterTime, LogId, LogIndex, NodeId, SenderIdentity, Term, Time},
+    },
+    state::state_machine::{
+        DatabaseMonitor, SharedMonitor,
+        execution::{RunOrder, RunResult},
+    },
 };
 
 /// The consensus actor runs the core, and keeps track of the clients that wait for something.

@@ -6,7 +6,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use crate::types::Time;
+use crate::model::types::Time;
 
 /// A smaller sample says more about the scheduler than about the requests, so it causes no refusal.
 const SAMPLE_MIN: Duration = Duration::from_millis(100);

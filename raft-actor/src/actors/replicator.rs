@@ -13,15 +13,19 @@ use super::{
     messages::{ConnectionChange, ToConsensus, ToReplicator},
 };
 use crate::{
-    message::{Envelope, IdentityMismatch, Message},
-    runtime::{
-        Affinity, Backoff, Runtime as _,
-        actor::{Actor, Context},
-        mailbox::Addr,
-        sleep,
+    environment::{
+        runtime::{
+            Affinity, Backoff, Runtime as _,
+            actor::{Actor, Context},
+            mailbox::Addr,
+            sleep,
+        },
+        transport::{PeerLink, Transport, TransportError},
     },
-    transport::{PeerLink, Transport, TransportError},
-    types::{GroupId, NodeId, SenderIdentity, Time},
+    model::{
+        message::{Envelope, IdentityMismatch, Message},
+        types::{GroupId, NodeId, SenderIdentity, Time},
+    },
 };
 
 /// The minimum delay before a replicator reconnects. When a process dies, its connections close shortly

@@ -9,17 +9,21 @@ use bytes::Bytes;
 use super::messages::{ToConsensus, ToReplicator, ToSnapshotter};
 use crate::{
     core::Input,
-    entry::{SnapshotMeta, SnapshotView},
-    error::{SnapshotError, wording::PANICKED},
-    message::{InstallSnapshot, Message},
-    runtime::{
-        Affinity,
-        actor::{Actor, Context, catch_panic},
-        mailbox::Addr,
-        on_worker,
+    environment::{
+        runtime::{
+            Affinity,
+            actor::{Actor, Context, catch_panic},
+            mailbox::Addr,
+            on_worker,
+        },
+        storage::{SnapshotStorage, StorageError},
     },
-    state_machine::SharedMonitor,
-    storage::{SnapshotStorage, StorageError},
+    model::{
+        entry::{SnapshotMeta, SnapshotView},
+        error::{SnapshotError, wording::PANICKED},
+        message::{InstallSnapshot, Message},
+    },
+    state::state_machine::SharedMonitor,
 };
 
 pub(crate) struct Snapshotter {

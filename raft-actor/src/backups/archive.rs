@@ -23,7 +23,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use self::state::State;
 use super::{destination::Files, schedule::Schedule};
-use crate::{node::archive::BackupNode, runtime::SharedRuntime, types::ClusterId};
+use crate::{environment::runtime::SharedRuntime, model::types::ClusterId, node::archive::BackupNode};
 
 /// How often both tasks look at the node.
 const TICK: Duration = Duration::from_millis(250);

@@ -11,9 +11,11 @@ use super::{
     retention::{Others, Retention},
 };
 use crate::{
-    backup::{BackupReader, Header},
-    membership::Membership,
-    types::{ClusterId, LogIndex, NodeId},
+    codec::backup_file::{BackupReader, Header},
+    model::{
+        membership::Membership,
+        types::{ClusterId, LogIndex, NodeId},
+    },
 };
 
 /// The backups at one destination, at one moment.

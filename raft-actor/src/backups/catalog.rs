@@ -17,7 +17,7 @@ use super::{
     lineage::Lineage,
     name::{ARCHIVE, Name, dated, prefix},
 };
-use crate::{
+use crate::model::{
     membership::Membership,
     types::{ClusterId, LogIndex},
 };

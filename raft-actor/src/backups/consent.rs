@@ -11,9 +11,11 @@ use super::{
     refusal::quoted,
 };
 use crate::{
-    entry::SnapshotMeta,
+    model::{
+        entry::SnapshotMeta,
+        types::{ClusterId, NodeId},
+    },
     node::creation::has_begun_with,
-    types::{ClusterId, NodeId},
 };
 
 /// The backup that an operator wants to restore.

@@ -13,8 +13,8 @@ use tokio::sync::oneshot;
 
 use super::name::prefix;
 use crate::{
-    backup::{BackupReader, Header},
-    entry::SnapshotView,
+    codec::backup_file::{BackupReader, Header},
+    model::entry::SnapshotView,
 };
 
 /// How many small files a command reads at once.

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{membership::Membership, status::Status};
+use crate::model::{membership::Membership, status::Status};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Lineage {

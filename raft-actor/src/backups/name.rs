@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use time::{Date, Month, OffsetDateTime};
 
-use crate::types::{ClusterId, LogIndex, NodeId};
+use crate::model::types::{ClusterId, LogIndex, NodeId};
 
 /// The directory of the log archive in `backup_to`. Releases before 0.1.6 ignore it.
 pub const ARCHIVE: &str = "archive";

@@ -11,7 +11,7 @@ use super::{
     lineage::Lineage,
     name::{Name, shown_seconds},
 };
-use crate::types::{ClusterId, LogIndex, NodeId};
+use crate::model::types::{ClusterId, LogIndex, NodeId};
 
 /// How many files are searched for a command at once.
 const SEARCH_FILES: usize = 16;

@@ -2,7 +2,7 @@
 
 use parking_lot::Mutex;
 
-use crate::{
+use crate::model::{
     status::problems::{Problem, ProblemKind},
     types::Time,
 };

@@ -10,10 +10,14 @@ use futures_util::future::join_all;
 
 use super::name::Name;
 use crate::{
-    runtime::{Runtime, timeout},
-    status::{Evidence, Status},
-    transport::Transport,
-    types::NodeId,
+    environment::{
+        runtime::{Runtime, timeout},
+        transport::Transport,
+    },
+    model::{
+        status::{Evidence, Status},
+        types::NodeId,
+    },
 };
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -15,14 +15,18 @@ use super::{
     source,
 };
 use crate::{
-    config::Config,
+    environment::{
+        runtime::{Backoff, sleep, until},
+        transport::Transport,
+    },
     host::Host,
-    membership::Membership,
+    model::{
+        config::Config,
+        membership::Membership,
+        status::Status,
+        types::{ClusterId, LogIndex, NodeId, Time},
+    },
     node::{AnyNode, archive::BackupNode},
-    runtime::{Backoff, sleep, until},
-    status::Status,
-    transport::Transport,
-    types::{ClusterId, LogIndex, NodeId, Time},
 };
 
 /// A backup is overdue this long after the first attempt, or after one interval if that is shorter.

@@ -6,11 +6,11 @@ use futures_util::{StreamExt, stream};
 
 use super::destination::{Content, header};
 use crate::{
-    backup::{Backup, Header},
+    codec::backup_file::{Backup, Header},
     host::Host,
+    model::types::ClusterId,
     node::{AnyNode, Consistency, archive::BackupNode},
     shards::ShardedBackup,
-    types::ClusterId,
 };
 
 /// Returns the group that schedules the backups and archives its log.

@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{
+use crate::model::{
     entry::{Entries, LogWrite, SnapshotMeta},
     membership::{ChangeError, Membership, MembershipChange, TransferError, decision::ApplyFailure},
     message::{IdentityMismatch, Message, ReadId},

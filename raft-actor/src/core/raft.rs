@@ -6,7 +6,7 @@ mod halt_advice;
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{Effects, Input, autopilot::Autopilot, protocol::Protocol};
-use crate::{
+use crate::model::{
     config::Config,
     entry::{LogState, SnapshotMeta},
     membership::Membership,

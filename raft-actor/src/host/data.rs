@@ -5,8 +5,8 @@ use std::{error::Error, fmt, sync::Arc};
 use async_trait::async_trait;
 
 use crate::{
+    environment::storage::{GroupStorage, StorageError, Storages},
     node::survey::{ReplicaContents, Survey},
-    storage::{GroupStorage, StorageError, Storages},
 };
 
 /// Why a host has not started. The error keeps its type, because that decides the exit code.

@@ -7,14 +7,14 @@ use super::{
     data::{DataDirectory, HostError},
 };
 use crate::{
-    config::Config,
-    groups::Groups,
-    node::{Node, NodeBuilder, Survey},
-    runtime::{BoxFuture, SharedRuntime},
+    environment::{
+        runtime::{BoxFuture, SharedRuntime},
+        transport::{Inbox, Transport},
+    },
+    model::{config::Config, types::NodeId},
+    node::{Node, NodeBuilder, Survey, groups::Groups},
     shards::{Sharded, ShardedNode, ShardedNodeBuilder},
-    state_machine::{BatchStateMachine, Witness},
-    transport::{Inbox, Transport},
-    types::NodeId,
+    state::state_machine::{BatchStateMachine, Witness},
 };
 
 /// Starts the receiving end of a transport.

@@ -5,12 +5,14 @@ use bytes::Bytes;
 use super::{Node, Shared};
 use crate::{
     actors::messages::{Pending, Reply, ToConsensus, Waiter},
-    error::WriteError,
-    runtime::Permit,
-    state_machine::{
+    environment::runtime::Permit,
+    model::{
+        error::WriteError,
+        types::{NodeId, Term},
+    },
+    state::state_machine::{
         BatchStateMachine, StateMachineError, check_encoded, explain_decoding, explain_encoding,
     },
-    types::{NodeId, Term},
 };
 
 /// Fails if the state machine can't decode a command, or decodes another one.
@@ -67,7 +69,7 @@ impl<S: BatchStateMachine> Node<S> {
     pub(crate) fn submit_calling(
         &self,
         command: &S::Command,
-        receive: impl FnOnce(Result<(crate::types::LogId, S::Output), WriteError>) + Send + 'static,
+        receive: impl FnOnce(Result<(crate::model::types::LogId, S::Output), WriteError>) + Send + 'static,
     ) {
         self.0.submit(
             None,

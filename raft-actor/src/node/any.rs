@@ -7,18 +7,22 @@ use tokio::sync::oneshot;
 
 use super::{Consistency, Node, ShutdownOutcome, archive::BackupNode, creation, outbox, purge};
 use crate::{
-    actors::messages::{DigestReply, ToConsensus},
-    backup::Backup,
-    config::Config,
-    entry::SnapshotMeta,
-    error::{DigestError, ReadError, SnapshotError, WriteError},
-    events::Events,
-    membership::{ChangeError, Membership, MembershipChange, TransferError},
-    meters::Meters,
-    runtime::{BoxFuture, mailbox::Addr},
-    state_machine::{BatchStateMachine, Position, StateMachine},
-    status::{StateDigest, Status},
-    types::{ClusterTime, GroupId, LogId, LogIndex, NodeId},
+    actors::{
+        events::Events,
+        messages::{DigestReply, ToConsensus},
+    },
+    codec::backup_file::Backup,
+    environment::runtime::{BoxFuture, mailbox::Addr},
+    model::{
+        config::Config,
+        entry::SnapshotMeta,
+        error::{DigestError, ReadError, SnapshotError, WriteError},
+        membership::{ChangeError, Membership, MembershipChange, TransferError},
+        meters::Meters,
+        status::{StateDigest, Status},
+        types::{ClusterTime, GroupId, LogId, LogIndex, NodeId},
+    },
+    state::state_machine::{BatchStateMachine, Position, StateMachine},
 };
 
 /// The methods of a [`Node`] that do not depend on its state machine. Use this trait to handle

@@ -6,12 +6,16 @@ use tokio::sync::oneshot;
 
 use super::{Node, Untyped};
 use crate::{
-    actors::messages::{ToConsensus, ToLogStore},
+    actors::{
+        messages::{ToConsensus, ToLogStore},
+        shutdown_state::{ARCHIVE, ActorGuard},
+    },
     core::{Input, Unarchived},
-    entry::Entries,
-    membership::Membership,
-    shutdown::{ARCHIVE, ActorGuard},
-    types::{LogId, LogIndex, Time},
+    model::{
+        entry::Entries,
+        membership::Membership,
+        types::{LogId, LogIndex, Time},
+    },
 };
 
 /// A node of this crate, whatever its state machine is.

@@ -4,15 +4,18 @@ use std::{path::PathBuf, sync::Arc};
 
 use super::{Node, Untyped, launch::Parts, restore::FirstState, running_groups::RunningGroups};
 use crate::{
-    actors::applier::erase,
-    config::Config,
-    error::StartError,
-    observer::Observer,
-    runtime::{BoxFuture, Runtime, SharedRuntime},
-    state_machine::BatchStateMachine,
-    storage::{LogStorage, SnapshotStorage, Storages},
-    transport::Transport,
-    types::{GroupId, NodeId},
+    actors::{applier::erase, observer::Observer},
+    environment::{
+        runtime::{BoxFuture, Runtime, SharedRuntime},
+        storage::{LogStorage, SnapshotStorage, Storages},
+        transport::Transport,
+    },
+    model::{
+        config::Config,
+        error::StartError,
+        types::{GroupId, NodeId},
+    },
+    state::state_machine::BatchStateMachine,
 };
 
 /// Collects the parts of a node, and starts it.

@@ -17,15 +17,19 @@ use super::{
 };
 use crate::{
     actors::messages::ToConsensus,
-    backup::{BackupReader, CHUNK_BYTES},
+    codec::backup_file::{BackupReader, CHUNK_BYTES},
     core::{Input, TICK},
-    entry::SnapshotMeta,
-    membership::{Membership, digest},
-    runtime::{BoxFuture, on_worker, sleep, timeout},
-    snapshot::{LOWER_HALF, genesis_of},
-    status::Status,
-    storage::SnapshotStorage,
-    types::LogId,
+    environment::{
+        runtime::{BoxFuture, on_worker, sleep, timeout},
+        storage::SnapshotStorage,
+    },
+    model::{
+        entry::SnapshotMeta,
+        membership::{Membership, digest},
+        snapshot_meta::{LOWER_HALF, genesis_of},
+        status::Status,
+        types::LogId,
+    },
 };
 
 const CHECK_EVERY: Duration = Duration::from_millis(20);

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::{
     actors::messages::{DatabaseProblems, ToApplier, ToConsensus},
-    runtime::{SharedRuntime, mailbox::Addr, on_worker, sleep},
-    state_machine::{DatabaseWork, SharedMonitor},
+    environment::runtime::{SharedRuntime, mailbox::Addr, on_worker, sleep},
+    state::state_machine::{DatabaseWork, SharedMonitor},
 };
 
 /// A database on a full disk retries as often as the log does.

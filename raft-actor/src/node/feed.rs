@@ -17,10 +17,9 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{Consistency, Node, Untyped, downcast};
 use crate::{
-    error::ReadError,
-    runtime::{BoxFuture, SharedRuntime, timeout},
-    state_machine::{BatchStateMachine, Encoding, FeedView, Page, event_key},
-    types::ShardId,
+    environment::runtime::{BoxFuture, SharedRuntime, timeout},
+    model::{error::ReadError, types::ShardId},
+    state::state_machine::{BatchStateMachine, Encoding, FeedView, Page, event_key},
 };
 
 mod history;

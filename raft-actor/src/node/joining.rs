@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use super::AnyNode;
-use crate::{
+use crate::model::{
     membership::{ChangeError, MembershipChange, MembershipError},
     status::Status,
     types::{LogIndex, NodeId},

@@ -6,7 +6,10 @@ use std::{
 };
 
 use super::Shared;
-use crate::{error::SessionError, meters::Meters, runtime::Runtime as _, status::Status};
+use crate::{
+    environment::runtime::Runtime as _,
+    model::{error::SessionError, meters::Meters, status::Status},
+};
 
 /// How long the status reports that a key was refused.
 const REPORT_TIME: Duration = Duration::from_secs(60);

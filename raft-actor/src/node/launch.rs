@@ -28,26 +28,31 @@ use crate::{
         election_timer::ElectionTimer,
         log_store::LogStore,
         messages::{DatabaseProblems, Scrubbed, ToApplier, ToConsensus},
+        observer::Observer,
         replicator::{Replicator, Route},
+        shutdown_state::{ActorGuard, ShutdownState},
         snapshotter::Snapshotter,
     },
-    config::Config,
+    codec::digest::build_id,
     core::Raft,
-    entry::{Entry, LogState, LogWrite, Payload, SnapshotMeta},
-    error::{StartError, wording::PANICKED},
-    membership::{Membership, MembershipError},
-    observer::Observer,
-    runtime::{
-        Affinity, BoxFuture, Permits, Runtime, SharedRuntime, Shares,
-        actor::{Actor, Exit, start},
-        mailbox::Addr,
+    environment::{
+        runtime::{
+            Affinity, BoxFuture, Permits, Runtime, SharedRuntime, Shares,
+            actor::{Actor, Exit, start},
+            mailbox::Addr,
+        },
+        storage::{LogStorage, SnapshotStorage},
+        transport::Transport,
     },
-    shutdown::{ActorGuard, ShutdownState},
-    state_machine::{DeadlineMeter, MachineType, SharedMonitor, build_id},
-    status::missing::{Method, MissingMethods},
-    storage::{LogStorage, SnapshotStorage},
-    transport::Transport,
-    types::{GroupId, HardState, LogId, LogIndex, NodeId, Term},
+    model::{
+        config::Config,
+        entry::{Entry, LogState, LogWrite, Payload, SnapshotMeta},
+        error::{StartError, wording::PANICKED},
+        membership::{Membership, MembershipError},
+        status::missing::{Method, MissingMethods},
+        types::{GroupId, HardState, LogId, LogIndex, NodeId, Term},
+    },
+    state::state_machine::{DeadlineMeter, MachineType, SharedMonitor},
 };
 
 /// Maximum number of messages that wait for one peer. Further messages are dropped until the peer accepts
@@ -432,7 +437,7 @@ fn check_role(membership: &Membership, node: NodeId, is_witness: bool) -> Result
 
 #[cfg(feature = "actix")]
 fn default_runtime() -> Result<SharedRuntime, StartError> {
-    let runtime = crate::runtime::ActixRuntime::new(1).map_err(StartError::Runtime)?;
+    let runtime = crate::environment::runtime::ActixRuntime::new(1).map_err(StartError::Runtime)?;
     Ok(Arc::new(runtime))
 }
 

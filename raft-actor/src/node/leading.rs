@@ -14,10 +14,13 @@ use futures_util::FutureExt;
 use super::{Consistency, Node, Shared, retry::Retry};
 use crate::{
     actors::messages::{Reader, ToConsensus, downcast},
-    error::{ReadError, WriteError},
-    runtime::{Affinity, BoxFuture, Runtime as _, Watch, Watcher, sleep, timeout},
-    state_machine::{BatchStateMachine, reason_of},
-    types::Term,
+    codec::guard::reason_of,
+    environment::runtime::{Affinity, BoxFuture, Runtime as _, Watch, Watcher, sleep, timeout},
+    model::{
+        error::{ReadError, WriteError},
+        types::Term,
+    },
+    state::state_machine::BatchStateMachine,
 };
 
 /// How long a task must run after a panic until it no longer counts as failing.

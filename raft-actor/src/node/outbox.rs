@@ -27,10 +27,12 @@ pub use self::{retry_after::RetryAfter, steering::ListedEvent};
 use super::{FeedEvent, Node, Untyped, downcast};
 use crate::{
     actors::messages::Pending,
-    error::WriteError,
-    runtime::BoxFuture,
-    state_machine::{BatchStateMachine, FeedView, StateMachineError, outbox_of},
-    types::{ShardId, Term},
+    environment::runtime::BoxFuture,
+    model::{
+        error::WriteError,
+        types::{ShardId, Term},
+    },
+    state::state_machine::{BatchStateMachine, FeedView, StateMachineError, outbox_of},
 };
 
 impl<S: BatchStateMachine> Node<S> {

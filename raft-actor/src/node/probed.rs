@@ -8,12 +8,14 @@ use std::{
 use async_trait::async_trait;
 
 use crate::{
-    status::{
-        Evidence,
-        missing::{Method, MissingMethods},
+    environment::transport::{PeerLink, Transport, TransportError},
+    model::{
+        status::{
+            Evidence,
+            missing::{Method, MissingMethods},
+        },
+        types::NodeId,
     },
-    transport::{PeerLink, Transport, TransportError},
-    types::NodeId,
 };
 
 struct Probed(Arc<dyn Transport>, Arc<MissingMethods>);

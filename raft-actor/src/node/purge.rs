@@ -10,12 +10,16 @@ use super::{AnyNode, Node, Untyped};
 use crate::{
     actors::messages::{ToApplier, ToLogStore, ToSnapshotter},
     core::Input,
-    error::SnapshotError,
-    runtime::{BoxFuture, Runtime as _, sleep},
-    state_machine::BatchStateMachine,
-    status::{Status, missing::Method},
-    storage::{Erasure, StorageError},
-    types::{LogIndex, Role},
+    environment::{
+        runtime::{BoxFuture, Runtime as _, sleep},
+        storage::{Erasure, StorageError},
+    },
+    model::{
+        error::SnapshotError,
+        status::{Status, missing::Method},
+        types::{LogIndex, Role},
+    },
+    state::state_machine::BatchStateMachine,
 };
 
 const PAUSE: Duration = Duration::from_millis(5);

@@ -11,10 +11,9 @@ use tokio::sync::oneshot;
 use super::{Consistency, Node, Shared};
 use crate::{
     actors::messages::{Read, Reader, ToApplier, ToConsensus, Veto},
-    error::ReadError,
-    runtime::mailbox::Addr,
-    state_machine::BatchStateMachine,
-    types::ClusterTime,
+    environment::runtime::mailbox::Addr,
+    model::{error::ReadError, types::ClusterTime},
+    state::state_machine::BatchStateMachine,
 };
 
 impl<S: BatchStateMachine> Node<S> {

@@ -5,11 +5,15 @@ use std::time::Duration;
 use super::startup::{check, continue_after, read, refuse};
 use crate::{
     core::first_term,
-    entry::{Entry, LogState, LogWrite, Payload, SnapshotMeta},
-    membership::{Membership, digest},
-    runtime::system_unix_time,
-    storage::{LogStorage, SnapshotStorage, StorageError},
-    types::{ClusterTime, HardState, LogId, LogIndex, NodeId},
+    environment::{
+        runtime::system_unix_time,
+        storage::{LogStorage, SnapshotStorage, StorageError},
+    },
+    model::{
+        entry::{Entry, LogState, LogWrite, Payload, SnapshotMeta},
+        membership::{Membership, digest},
+        types::{ClusterTime, HardState, LogId, LogIndex, NodeId},
+    },
 };
 
 /// Why a cluster could not be recovered from this node. If the storage failed during the write, the recovery

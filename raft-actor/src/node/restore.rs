@@ -19,15 +19,19 @@ use std::{
 
 pub(super) use self::existing_cluster::ExistingCluster;
 use crate::{
-    backup::BackupReader,
+    codec::backup_file::BackupReader,
     core::TICK,
-    entry::{LogState, LogWrite, SnapshotMeta, SnapshotView},
-    error::StartError,
-    membership::Membership,
-    runtime::{Runtime, on_worker, sleep},
-    snapshot::{LOWER_HALF, TERMS_SKIPPED, genesis_of},
-    storage::{LogStorage, SnapshotStorage},
-    types::{HardState, LogId},
+    environment::{
+        runtime::{Runtime, on_worker, sleep},
+        storage::{LogStorage, SnapshotStorage},
+    },
+    model::{
+        entry::{LogState, LogWrite, SnapshotMeta, SnapshotView},
+        error::StartError,
+        membership::Membership,
+        snapshot_meta::{LOWER_HALF, TERMS_SKIPPED, genesis_of},
+        types::{HardState, LogId},
+    },
 };
 
 const WITHOUT_STATE: &str = "it contains no state; use a file from `raftctl backup save`";

@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 
 use super::Shared;
 use crate::{
-    runtime::{Backoff, sleep},
-    types::Time,
+    environment::runtime::{Backoff, sleep},
+    model::types::Time,
 };
 
 const DELAY_MIN: Duration = Duration::from_millis(100);

@@ -14,13 +14,17 @@ use parking_lot::RwLock;
 use super::{AnyNode, Node, Shared, any::Untyped};
 use crate::{
     actors::{consensus::snapshot_limits::SnapshotLimits, expected_disk::ExpectedDisk},
-    error::StartError,
-    message::Envelope,
-    runtime::{BoxFuture, Shares, Slots, Watch},
-    state_machine::BatchStateMachine,
-    status::{Evidence, missing::MissingMethods},
-    transport::Inbox,
-    types::{GroupId, NodeId, Role},
+    environment::{
+        runtime::{BoxFuture, Shares, Slots, Watch},
+        transport::Inbox,
+    },
+    model::{
+        error::StartError,
+        message::Envelope,
+        status::{Evidence, missing::MissingMethods},
+        types::{GroupId, NodeId, Role},
+    },
+    state::state_machine::BatchStateMachine,
 };
 
 /// The number of worker threads that the scrub uses: as many as a single group needs for its two storages.

@@ -5,9 +5,11 @@ use std::{sync::Arc, time::Duration};
 use super::running_groups::RunningGroups;
 use crate::{
     actors::messages::{Scrubbed, ToConsensus},
-    runtime::{SharedRuntime, Slot, mailbox::Addr, on_worker, sleep},
-    storage::Scrubber,
-    types::Time,
+    environment::{
+        runtime::{SharedRuntime, Slot, mailbox::Addr, on_worker, sleep},
+        storage::Scrubber,
+    },
+    model::types::Time,
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);

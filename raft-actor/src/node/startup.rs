@@ -5,17 +5,21 @@ use std::io;
 use super::restore::{Restoration, Stored};
 use crate::{
     actors::applier::{AnyMachine, initial_state},
-    entry::{Entries, LogState, LogWrite, SnapshotMeta, TermMap},
-    error::StartError,
-    membership::Membership,
-    old_data::node::exclude_older_releases,
-    runtime::{Runtime, on_worker},
-    state_machine::{
-        DatabaseFailure, Records, executable_id, guarded, own_snapshots::is_unchecked, position_in,
-        position_record,
+    codec::{digest::executable_id, guard::guarded},
+    environment::{
+        runtime::{Runtime, on_worker},
+        storage::{LogStorage, SnapshotStorage, StorageError},
     },
-    storage::{LogStorage, SnapshotStorage, StorageError},
-    types::{LogId, LogIndex, Unsupported},
+    model::{
+        entry::{Entries, LogState, LogWrite, SnapshotMeta, TermMap},
+        error::StartError,
+        membership::Membership,
+        types::{LogId, LogIndex, Unsupported},
+    },
+    node::old_data::exclude_older_releases,
+    state::state_machine::{
+        DatabaseFailure, Records, own_snapshots::is_unchecked, position_in, position_record,
+    },
 };
 
 /// The stored data of a node when it starts.

@@ -9,13 +9,17 @@ use std::{
 use tokio::sync::oneshot;
 
 use crate::{
-    config::Config,
-    runtime::{Affinity, Runtime, SharedRuntime, sleep, timeout},
-    snapshot::LOWER_HALF,
-    status::{Evidence, Status},
-    storage::StorageError,
-    transport::{Transport, TransportError},
-    types::{GroupId, NodeId, Role},
+    environment::{
+        runtime::{Affinity, Runtime, SharedRuntime, sleep, timeout},
+        storage::StorageError,
+        transport::{Transport, TransportError},
+    },
+    model::{
+        config::Config,
+        snapshot_meta::LOWER_HALF,
+        status::{Evidence, Status},
+        types::{GroupId, NodeId, Role},
+    },
 };
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -315,7 +319,7 @@ impl Responses {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{membership::Membership, status::ShardLayout, types::Term};
+    use crate::model::{membership::Membership, status::ShardLayout, types::Term};
 
     const MAIN: StoredReplica =
         StoredReplica { group: GroupId(0), incarnation: 3, contents: ReplicaContents::History };

@@ -32,11 +32,13 @@ use super::{
     versions::probe,
 };
 use crate::{
-    backup::{Header, SavedShard, ShardWriter},
-    error::{ReadError, WriteError},
+    codec::backup_file::{Header, SavedShard, ShardWriter},
+    environment::runtime::{Backoff, BoxFuture, sleep},
+    model::{
+        error::{ReadError, WriteError},
+        types::{ClusterId, GroupId, NodeId, ShardId, Time},
+    },
     node::{AnyNode, Consistency},
-    runtime::{Backoff, BoxFuture, sleep},
-    types::{ClusterId, GroupId, NodeId, ShardId, Time},
 };
 
 /// A backup waits for a shard for this many times `request_timeout`, so it outlasts elections and restarts.

@@ -7,12 +7,16 @@ use tokio::sync::RwLock;
 
 use super::{Sharded, concurrent, node::ShardedNode, shard_of_command, shard_of_query};
 use crate::{
-    client::{Client, ClientConfig, Cluster, Connection, WriteAnswer, unnumbered},
-    error::{ClientError, ReadError, WriteError},
-    node::Consistency,
-    runtime::{Runtime, SharedRuntime, timeout},
-    sessions::{SessionCommand, SessionId},
-    types::{NodeId, ShardId},
+    environment::runtime::{Runtime, SharedRuntime, timeout},
+    model::{
+        error::{ClientError, ReadError, WriteError},
+        types::{NodeId, ShardId},
+    },
+    node::{
+        Consistency,
+        client::{Client, ClientConfig, Cluster, Connection, WriteAnswer, unnumbered},
+    },
+    state::sessions::{SessionCommand, SessionId},
 };
 
 /// A client that sends each request to its shard, retries it, and applies each write exactly once.

@@ -13,7 +13,7 @@ use super::{
     routing::{Addressee, Handler, Router},
     versions::release,
 };
-use crate::error::WriteError;
+use crate::model::error::WriteError;
 
 /// Each field has its own lock. None refers to the router, which owns this as its [`Handler`].
 #[derive(Default)]

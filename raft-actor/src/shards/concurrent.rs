@@ -4,7 +4,7 @@ use std::{future::poll_fn, pin::Pin, task::Poll};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use crate::error::ReadError;
+use crate::model::error::ReadError;
 
 const QUERIES_MAX: usize = 32;
 

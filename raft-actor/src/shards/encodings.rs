@@ -10,10 +10,12 @@ use super::{
     state::{GroupCommand, GroupState, MapChange, MapCommand, MapMachine, Placement, Stage, Step},
 };
 use crate::{
+    model::types::{GroupId, LogIndex, NodeId, ShardId},
     node::Consistency,
-    sessions::{SessionCommand, SessionOutput},
-    state_machine::{Page, Position, StateMachine},
-    types::{GroupId, LogIndex, NodeId, ShardId},
+    state::{
+        sessions::{SessionCommand, SessionOutput},
+        state_machine::{Page, Position, StateMachine},
+    },
 };
 
 #[track_caller]

@@ -19,15 +19,18 @@ use super::{
     state::ShardMap,
 };
 use crate::{
-    error::ReadError,
-    groups::Groups,
-    membership::Membership,
-    message::Envelope,
-    node::{AnyNode, Consistency, running_groups::Extension},
-    runtime::{BoxFuture, Watch, on_worker, sleep},
-    status::{Alarm, Evidence, ShardLayout, problems::ProblemKind},
-    storage::GroupStorage,
-    types::{ClusterId, GroupId},
+    environment::{
+        runtime::{BoxFuture, Watch, on_worker, sleep},
+        storage::GroupStorage,
+    },
+    model::{
+        error::ReadError,
+        membership::Membership,
+        message::Envelope,
+        status::{Alarm, Evidence, ShardLayout, problems::ProblemKind},
+        types::{ClusterId, GroupId},
+    },
+    node::{AnyNode, Consistency, groups::Groups, running_groups::Extension},
 };
 
 const SHARD_MESSAGES_MAX: usize = 1 << 16;

@@ -27,9 +27,9 @@ use super::{
     },
 };
 use crate::{
+    environment::runtime::{Backoff, timeout},
+    model::types::{GroupId, LogIndex, ShardId},
     node::{Leading, Untyped},
-    runtime::{Backoff, timeout},
-    types::{GroupId, LogIndex, ShardId},
 };
 
 pub(super) struct Migrations {

@@ -28,17 +28,21 @@ use super::{
     versions::follow_versions,
 };
 use crate::{
-    client::WriteAnswer,
-    config::{Config, ConfigError},
-    error::{ReadError, StartError, WriteError},
-    groups::Groups,
-    node::{Consistency, Leading, Node, declared_outboxes},
-    runtime::{Affinity, BoxFuture, until},
-    sessions::{SessionCommand, SessionOutput},
-    state_machine::StateMachineError,
-    status::missing::Method,
-    storage::{GroupStorage, StorageError},
-    types::{ClusterId, GroupId, NodeId, ShardId},
+    environment::{
+        runtime::{Affinity, BoxFuture, until},
+        storage::{GroupStorage, StorageError},
+    },
+    model::{
+        config::{Config, ConfigError},
+        error::{ReadError, StartError, WriteError},
+        status::missing::Method,
+        types::{ClusterId, GroupId, NodeId, ShardId},
+    },
+    node::{Consistency, Leading, Node, client::WriteAnswer, declared_outboxes, groups::Groups},
+    state::{
+        sessions::{SessionCommand, SessionOutput},
+        state_machine::StateMachineError,
+    },
 };
 
 /// The delay after a write of the map's leader has failed.

@@ -18,9 +18,9 @@ use super::{
     versions::probe,
 };
 use crate::{
+    environment::runtime::{BoxFuture, sleep},
+    model::types::{GroupId, NodeId, ShardId, Time},
     node::Consistency,
-    runtime::{BoxFuture, sleep},
-    types::{GroupId, NodeId, ShardId, Time},
 };
 
 /// Returns where a shard must be restored if it is [`missing`]. If its own group is unavailable, it does not

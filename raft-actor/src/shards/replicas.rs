@@ -30,13 +30,16 @@ use super::{
     state::{DataGroup, KeyBudget, MapCommand, MapMachine, Replica, ShardMap},
 };
 use crate::{
-    error::{StartError, WriteError, shortage::is_shortage},
-    groups::Groups,
-    node::{AnyNode, ImpairmentWatch, Node, NodeBuilder, Untyped},
-    runtime::{Affinity, Watch, on_worker, sleep, until},
-    state_machine::BatchStateMachine,
-    storage::{GroupStorage, StorageError},
-    types::{GroupId, HardState, LogIndex, NodeId},
+    environment::{
+        runtime::{Affinity, Watch, on_worker, sleep, until},
+        storage::{GroupStorage, StorageError},
+    },
+    model::{
+        error::{StartError, WriteError, shortage::is_shortage},
+        types::{GroupId, HardState, LogIndex, NodeId},
+    },
+    node::{AnyNode, ImpairmentWatch, Node, NodeBuilder, Untyped, groups::Groups},
+    state::state_machine::BatchStateMachine,
 };
 
 /// How often the node checks the members and the leaders of its groups.

@@ -10,11 +10,15 @@ use serde::{Deserialize, Serialize};
 
 use super::MAP_GROUP;
 use crate::{
-    error::{ReadError, WriteError},
+    model::{
+        error::{ReadError, WriteError},
+        types::{GroupId, LogIndex, NodeId, ShardId},
+    },
     node::Consistency,
-    sessions::{SessionCommand, SessionOutput},
-    state_machine::Page,
-    types::{GroupId, LogIndex, NodeId, ShardId},
+    state::{
+        sessions::{SessionCommand, SessionOutput},
+        state_machine::Page,
+    },
 };
 
 /// The reason with which a follower of any release refuses a [`Request::TakeOver`].

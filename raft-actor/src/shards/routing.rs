@@ -24,15 +24,19 @@ use super::{
 };
 use crate::{
     Consistency,
-    client::{adapt_open, answer_too_large, failed_query},
-    config::Config,
-    error::{ReadError, WriteError, wording::NO_MEMBER},
-    groups::Groups,
-    node::{AnyNode, Node},
-    runtime::{Backoff, BoxFuture, SharedRuntime, Watch, sleep, timeout, until},
-    sessions::SessionCommand,
-    state_machine::{Allowance, guarded},
-    types::{GroupId, NodeId, ShardId},
+    codec::guard::guarded,
+    environment::runtime::{Backoff, BoxFuture, SharedRuntime, Watch, sleep, timeout, until},
+    model::{
+        config::Config,
+        error::{ReadError, WriteError, wording::NO_MEMBER},
+        types::{GroupId, NodeId, ShardId},
+    },
+    node::{
+        AnyNode, Node,
+        client::{adapt_open, answer_too_large, failed_query},
+        groups::Groups,
+    },
+    state::{sessions::SessionCommand, state_machine::Allowance},
 };
 
 /// How long a request waits in one group for its shard, before the node checks the map again.

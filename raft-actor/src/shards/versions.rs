@@ -14,8 +14,8 @@ use super::{
     state::allowed_version,
 };
 use crate::{
-    runtime::{sleep, timeout},
-    types::NodeId,
+    environment::runtime::{sleep, timeout},
+    model::types::NodeId,
 };
 
 /// How often a node asks the others while the cluster uses an older version than its own.

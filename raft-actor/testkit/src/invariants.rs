@@ -27,6 +27,12 @@ pub struct Violation {
     pub what: String,
 }
 
+impl From<Violation> for String {
+    fn from(violation: Violation) -> String {
+        violation.to_string()
+    }
+}
+
 /// Raft Figure 3: at most one leader can be elected in a given term.
 pub const ELECTION_SAFETY: &str = "Election Safety";
 /// Raft Figure 3: a leader never overwrites or deletes entries in its log.

@@ -1,6 +1,5 @@
 #![doc = include_str!("../README.md")]
 
-mod bare_cores;
 pub mod cluster;
 pub mod database;
 mod forward;
@@ -9,12 +8,9 @@ pub mod internal;
 pub mod invariants;
 pub mod linearizability;
 pub mod memory;
-mod mutants;
 pub mod network;
 pub mod pins;
 pub mod release;
-mod script;
-mod search;
 pub mod simulation;
 pub mod simulator;
 #[allow(missing_docs, reason = "the module is no part of the stable API")]
@@ -23,7 +19,6 @@ mod site;
 #[allow(missing_docs, reason = "the module is no part of the stable API")]
 pub mod stored;
 pub mod suite;
-mod trace_hash;
 
 pub use self::{
     cluster::Cluster,

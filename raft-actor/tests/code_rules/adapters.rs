@@ -80,7 +80,7 @@ const NO_KEYS: &str = "a `Simulation` sends no idempotency keys";
 
 /// Files that adapt a trait to another one, that trait, and the hooks that other code uses instead.
 const BRIDGES: &[(&str, &str, &str)] = &[
-    ("raft-actor/src/state_machine/batch.rs", "StateMachine", "OUTBOXES clone_for_snapshot"),
+    ("raft-actor/src/state/state_machine/batch.rs", "StateMachine", "OUTBOXES clone_for_snapshot"),
     ("raft-storage-file/src/store/machine.rs", "Store", "is_refusal"),
     ("raft-storage-file/src/store/standalone.rs", "Store", "TABLES CACHE_BYTES LOGS_ROWS is_refusal"),
 ];

@@ -17,7 +17,7 @@ const ACYCLIC: &[&str] = &[
     "raft-net-http/ctl/src/",
     "raft-net-http/service/src/",
     "raft-actor/src/actors/",
-    "raft-actor/src/replica/",
+    "raft-actor/src/state/exactly_once/",
     "raft-actor/src/shards/",
     "raft-storage-file/src/",
 ];
@@ -103,6 +103,7 @@ fn parents_comments_tests_and_other_crates_form_no_cycle() {
     for code in [
         "use super::C; use crate::Root;",
         "/** See [`crate::A`]. */ fn f(a: u8) -> u8 { a } // crate::a::A",
+        "id! { /** See [`crate::A`]. */ Id }",
         "#[cfg(test)] mod tests { use crate::A; }",
         "use other::{other, a::A};",
     ] {

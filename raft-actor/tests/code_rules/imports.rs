@@ -48,8 +48,27 @@ pub(super) fn imports(directory: &str, files: &[(String, String)]) -> Vec<Import
     edges.into_iter().map(|(from, to)| Import { file: names[&from].clone(), from, to }).collect()
 }
 
+/// Returns the paths in the source of `module` that begin with `crate` or `super`, as paths from the crate
+/// root. It does not follow re-exports.
+pub(super) fn written_paths(module: &[String], source: &str) -> Vec<Path> {
+    let mut library = Library { current: module.to_vec(), ..Library::default() };
+    library.visit_file(&syn::parse_file(source).expect("the source is Rust"));
+    let mut paths = Vec::new();
+    for (at, module) in &library.modules {
+        for path in &module.paths {
+            let supers = path.iter().take_while(|name| *name == "super").count();
+            if path[0] == "crate" {
+                paths.push(path[1..].to_vec());
+            } else if supers > 0 {
+                paths.push([&at[..at.len() - supers], &path[supers..]].concat());
+            }
+        }
+    }
+    paths
+}
+
 /// Returns `None` for binaries and tests.
-fn module_of(file: &str) -> Option<Path> {
+pub(super) fn module_of(file: &str) -> Option<Path> {
     let segments = file.trim_end_matches(".rs").split('/').filter(|name| !["lib", "mod"].contains(name));
     segments.map(|name| (!["main", "bin", "tests"].contains(&name)).then(|| name.to_owned())).collect()
 }
@@ -160,6 +179,8 @@ impl Visit<'_> for Library {
     /// syn does not parse the arguments of a macro, so this searches their text.
     fn visit_macro(&mut self, call: &syn::Macro) {
         let text = call.tokens.to_string().replace(" :: ", "::");
+        // Doc comments are strings here.
+        let text = String::from_iter(text.replace(r#"\""#, "").split('"').step_by(2));
         let words = text.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c));
         let paths = words.filter(|word| word.contains("::"));
         self.module().paths.extend(paths.map(|path| path.split("::").map(str::to_owned).collect()));

@@ -7,7 +7,7 @@ use raft_actor::{
     core::{Effect, Input},
     types::{LogIndex, NodeId},
 };
-use raft_actor_testkit::internal::bare_cores::BareCores;
+use raft_test_tools::bare_cores::BareCores;
 
 use super::{ONE, THREE, TWO, effects, elect, hold, propose, start, voters};
 

@@ -7,7 +7,7 @@ use raft_actor::{
     core::{Effect, Input, Raft},
     types::{ClusterTime, NodeId},
 };
-use raft_actor_testkit::internal::bare_cores::BareCores;
+use raft_test_tools::bare_cores::BareCores;
 
 use super::{ONE, TWO, effects, elect, hold, propose, start, voters};
 

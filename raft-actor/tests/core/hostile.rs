@@ -14,7 +14,8 @@ use raft_actor::{
     },
     types::{HardState, LogId, LogIndex, NodeId, Role, Term, Time},
 };
-use raft_actor_testkit::{internal::bare_cores::Disk, seeds};
+use raft_actor_testkit::seeds;
+use raft_test_tools::bare_cores::Disk;
 
 use super::{ONE, TWO, entry, from, voters};
 

@@ -11,7 +11,7 @@ use raft_actor::{
     message::{IdentityMismatch, Message, ReadId, ReadIndex, RequestVote, RequestVoteReply},
     types::{NodeId, Role, SenderIdentity, Term},
 };
-use raft_actor_testkit::internal::bare_cores::{BareCores, Disk};
+use raft_test_tools::bare_cores::{BareCores, Disk};
 
 use super::{
     ONE, THREE, TWO, append, change, effects, elect, entry, from, hold, id, propose, start, start_alone,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raft_actor::{NodeId, core::Input};
-use raft_actor_testkit::internal::script::frames;
+use raft_test_tools::script::frames;
 
 #[test]
 fn the_leadership_comes_to_rest_on_a_node_without_a_handicap_if_there_is_one() {

@@ -6,10 +6,8 @@ use raft_actor::{
     entry::{Entry, Payload},
     types::{LogId, LogIndex, NodeId},
 };
-use raft_actor_testkit::{
-    internal::bare_cores::{BareCores, Disk, LogWork},
-    seeds,
-};
+use raft_actor_testkit::seeds;
+use raft_test_tools::bare_cores::{BareCores, Disk, LogWork};
 
 use super::{ONE, append, entry, from, hold, start_alone, voters};
 

@@ -22,10 +22,8 @@ use raft_actor::{
     message::{AppendEntries, Message},
     types::{LogId, LogIndex, NodeId, SenderIdentity, Term},
 };
-use raft_actor_testkit::{
-    internal::bare_cores::{BareCores, Disk, Event},
-    invariants::Violation,
-};
+use raft_actor_testkit::invariants::Violation;
+use raft_test_tools::bare_cores::{BareCores, Disk, Event};
 
 const ONE: NodeId = NodeId(1);
 const TWO: NodeId = NodeId(2);

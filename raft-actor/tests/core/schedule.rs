@@ -12,10 +12,8 @@ use raft_actor::{
     message::ReadId,
     types::{ClusterTime, LogIndex, NodeId, Role, Term},
 };
-use raft_actor_testkit::{
-    internal::bare_cores::{BareCores, CoreNode, Event},
-    seeds,
-};
+use raft_actor_testkit::seeds;
+use raft_test_tools::bare_cores::{BareCores, CoreNode, Event};
 
 use super::{ONE, THREE, TWO, change, elect, hold, propose, start, voters};
 

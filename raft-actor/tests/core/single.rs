@@ -9,7 +9,7 @@ use raft_actor::{
     message::Message,
     types::{HardState, Term, Time},
 };
-use raft_actor_testkit::internal::bare_cores::Disk;
+use raft_test_tools::bare_cores::Disk;
 
 use super::{
     ONE, THREE, TWO, append, effects, elect, entry, from, hold, id, propose, start, start_alone, voters,

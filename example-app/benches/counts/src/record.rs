@@ -15,7 +15,7 @@ pub(crate) const BUILT_BY: &str = concat!(env!("COUNTS_RUSTC"), " for ", env!("C
 
 const HEAD: &str = "\
 # The number of instructions per operation. `--record` writes this file. The section \"Instruction counts\" of
-# raft-net-http/benches/README.md explains it.
+# example-app/benches/README.md explains it.
 ";
 
 const BUILD: &str = "built by";

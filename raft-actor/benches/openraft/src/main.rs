@@ -1,5 +1,5 @@
 //! Compares the write throughput of raft-actor and openraft: three nodes in one process, in memory. The setup
-//! follows openraft's own published benchmark. See raft-net-http/benches/README.md.
+//! follows openraft's own published benchmark. See example-app/benches/README.md.
 //!
 //! All implementations run the same workload. After a warm-up, clients write commands in a closed loop for a
 //! fixed time. The state machine is empty, and there is no network and no disk. Each run starts a new

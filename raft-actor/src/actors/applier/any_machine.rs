@@ -8,13 +8,16 @@ use serde::Serialize;
 use super::turn::{Mode, Turn};
 use crate::{
     actors::messages::AnyOutput,
-    entry::SnapshotView,
-    error::{WriteError, wording::skipped},
-    state_machine::{
-        Backend, Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, Encoding, MachineType,
-        RecordChange, Records, SharedMonitor, StateMachineError, discard, execution::Run,
+    codec::guard::discard,
+    model::{
+        entry::SnapshotView,
+        error::{WriteError, wording::skipped},
+        types::{ClusterTime, LogId},
     },
-    types::{ClusterTime, LogId},
+    state::state_machine::{
+        Backend, Batch, BatchEntry, BatchSource, BatchStateMachine, Digest, Encoding, MachineType,
+        RecordChange, Records, SharedMonitor, StateMachineError, execution::Run,
+    },
 };
 
 /// [`BatchStateMachine`] documents the methods with the same names.

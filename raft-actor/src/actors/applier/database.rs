@@ -9,10 +9,9 @@ use std::time::Duration;
 use super::{Applier, Machine, Stop};
 use crate::{
     actors::messages::{DAMAGED_DATABASE, Job, ToApplier, ToConsensus},
-    error::{ReadError, SnapshotError, WriteError},
-    runtime::actor::Context,
-    state_machine::{DatabaseFailure, SharedMonitor, StateMachineError},
-    storage::StorageError,
+    environment::{runtime::actor::Context, storage::StorageError},
+    model::error::{ReadError, SnapshotError, WriteError},
+    state::state_machine::{DatabaseFailure, SharedMonitor, StateMachineError},
 };
 
 /// Returns the error that replaces the result of a read. The application may have ignored that of its access.

@@ -3,11 +3,14 @@
 use super::AnyMachine;
 use crate::{
     actors::messages::{DigestReply, ToConsensus},
-    error::DigestError,
-    runtime::{Affinity, SharedRuntime, mailbox::Addr, on_worker},
-    state_machine::{Digest, digest::wanting_fields, guarded},
-    status::StateDigest,
-    types::{LogId, Time},
+    codec::{digest::wanting_fields, guard::guarded},
+    environment::runtime::{Affinity, SharedRuntime, mailbox::Addr, on_worker},
+    model::{
+        error::DigestError,
+        status::StateDigest,
+        types::{LogId, Time},
+    },
+    state::state_machine::Digest,
 };
 
 /// The last applied entry, and the remaining work for its digest.

@@ -14,7 +14,7 @@ use std::{
 };
 
 use super::{Applier, Machine};
-use crate::{actors::messages::EntryWaiter, types::Time};
+use crate::{actors::messages::EntryWaiter, model::types::Time};
 
 /// Answered entries that nothing awaits are applied at most this often. So an event can be late by this time.
 const MERGE_TIME: Duration = Duration::from_millis(10);

@@ -4,13 +4,16 @@
 use super::{Applier, Machine, Stop, digests};
 use crate::{
     actors::messages::{IfLarge, Job, ToApplier, ToConsensus, ToSnapshotter},
-    config::Config,
+    codec::budget::with_budget,
     core::Input,
-    entry::{SnapshotMeta, SnapshotView},
-    error::SnapshotError,
-    runtime::actor::Context,
-    state_machine::{StateMachineError, with_budget},
-    types::LogId,
+    environment::runtime::actor::Context,
+    model::{
+        config::Config,
+        entry::{SnapshotMeta, SnapshotView},
+        error::SnapshotError,
+        types::LogId,
+    },
+    state::state_machine::StateMachineError,
 };
 
 pub(super) type View = Result<(SnapshotMeta, SnapshotView), SnapshotError>;

@@ -3,8 +3,8 @@
 use super::{Applier, Stop};
 use crate::{
     actors::messages::{LastSnapshot, ToApplier},
-    error::SnapshotError,
-    runtime::{actor::Context, timeout},
+    environment::runtime::{actor::Context, timeout},
+    model::error::SnapshotError,
 };
 
 impl Applier {

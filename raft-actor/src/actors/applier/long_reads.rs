@@ -11,10 +11,11 @@ use parking_lot::Mutex;
 use super::{Applier, Machine, Stop, database::read_error};
 use crate::{
     actors::messages::{Read, ToApplier, ToConsensus},
-    error::ReadError,
-    runtime::{Affinity, BoxFuture, Runtime, SharedRuntime, Timer, actor::Context, on_worker, timeout},
-    state_machine::{DeadlineMeter, ReadView, StateMachineError},
-    types::Time,
+    environment::runtime::{
+        Affinity, BoxFuture, Runtime, SharedRuntime, Timer, actor::Context, on_worker, timeout,
+    },
+    model::{error::ReadError, types::Time},
+    state::state_machine::{DeadlineMeter, ReadView, StateMachineError},
 };
 
 /// How long other work waits for a read with a view.

@@ -11,9 +11,9 @@ use std::{
 };
 
 use crate::{
-    entry::SnapshotView,
-    error::SnapshotError,
-    state_machine::{CheckSnapshot, OwnCheck, guarded},
+    codec::{guard::guarded, own_check::OwnCheck},
+    model::{entry::SnapshotView, error::SnapshotError},
+    state::state_machine::CheckSnapshot,
 };
 
 const PIECE_BYTES: usize = 64 << 10;

@@ -8,9 +8,8 @@ use crate::{
         messages::{Read, ToConsensus},
         overload::{Queue, Work},
     },
-    error::ReadError,
-    runtime::mailbox::Addr,
-    types::Time,
+    environment::runtime::mailbox::Addr,
+    model::{error::ReadError, types::Time},
 };
 
 pub(super) struct ReadQueue {

@@ -3,7 +3,7 @@
 use super::{Applier, Machine, Stop};
 use crate::{
     actors::messages::Read,
-    types::{ClusterTime, Time},
+    model::types::{ClusterTime, Time},
 };
 
 impl Applier {

@@ -11,14 +11,17 @@ use tokio::sync::oneshot;
 use super::{AnyMachine, Applier, Machine, Stop, skips::Skips, turn::Committed, watchdog::ProgressReader};
 use crate::{
     actors::messages::{ToApplier, ToConsensus, ToLogStore},
-    config::Config,
+    codec::guard::guarded,
     core::Input,
-    entry::{Entries, SnapshotMeta},
-    error::WriteError,
-    membership::decision::{ApplyFailure, Decision},
-    runtime::{actor::Context, mailbox::Addr},
-    state_machine::{Records, StateMachineError, guarded, position_in, position_record},
-    types::LogIndex,
+    environment::runtime::{actor::Context, mailbox::Addr},
+    model::{
+        config::Config,
+        entry::{Entries, SnapshotMeta},
+        error::WriteError,
+        membership::decision::{ApplyFailure, Decision},
+        types::LogIndex,
+    },
+    state::state_machine::{Records, StateMachineError, position_in, position_record},
 };
 
 /// A shorter replay is not worth a snapshot.

@@ -17,17 +17,20 @@ use super::{
     watchdog::ProgressFlag,
 };
 use crate::{
-    entry::{Entry, Payload, SnapshotMeta, SnapshotView},
-    error::{panic_message, wording::PANICKED},
-    executed::{Executed, Work, is_switched},
-    membership::{Membership, decision::Verdict},
-    receipt::{Recorder, results_in},
-    state_machine::{
+    codec::guard::guarded,
+    model::{
+        entry::{Entry, Payload, SnapshotMeta, SnapshotView},
+        error::{panic_message, wording::PANICKED},
+        executed::{Executed, Work, is_switched},
+        membership::{Membership, decision::Verdict},
+        receipt::{Recorder, results_in},
+        types::{LogId, LogIndex, Term},
+    },
+    state::state_machine::{
         Backend, Encoding, Position, Records, StateMachineError,
         execution::{Executor, Rehearsed, Rerun},
-        guarded, position_in, position_record, take_failed_outside,
+        position_in, position_record, take_failed_outside,
     },
-    types::{LogId, LogIndex, Term},
 };
 
 /// A state machine, and the entries that its state contains.

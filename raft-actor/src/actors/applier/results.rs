@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    entry::Entry,
-    membership::Membership,
-    receipt::{Announcement, EntryResult, Mismatch, Recorder, is_receipt},
-    state_machine::{StateMachineError, result},
-    types::{LogId, LogIndex, Term},
+    model::{
+        entry::Entry,
+        membership::Membership,
+        receipt::{Announcement, EntryResult, Mismatch, Recorder, is_receipt},
+        types::{LogId, LogIndex, Term},
+    },
+    state::state_machine::{StateMachineError, result},
 };
 
 #[derive(Default)]

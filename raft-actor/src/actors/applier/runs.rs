@@ -8,14 +8,13 @@ use std::{
 use super::{Applier, Machine, Stop};
 use crate::{
     actors::messages::{RunFailure, ToApplier, ToConsensus},
-    config::Config,
-    runtime::{Runtime, SharedRuntime, actor::Context},
-    state_machine::{
+    codec::guard::reason_of,
+    environment::runtime::{Runtime, SharedRuntime, actor::Context},
+    model::{config::Config, types::Time},
+    state::state_machine::{
         StateMachineError,
         execution::{Run, RunOrder, RunResult, RunSetup, Unfit},
-        reason_of,
     },
-    types::Time,
 };
 
 #[derive(Clone, Copy)]

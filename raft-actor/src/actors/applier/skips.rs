@@ -5,10 +5,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::{
-    entry::Entry,
-    membership::{Membership, decision::Decision},
-    state_machine::{MachineType, fingerprint},
-    types::{ClusterTime, LogIndex},
+    codec::message_pack::fingerprint,
+    model::{
+        entry::Entry,
+        membership::{Membership, decision::Decision},
+        types::{ClusterTime, LogIndex},
+    },
+    state::state_machine::MachineType,
 };
 
 pub(super) struct Skips {

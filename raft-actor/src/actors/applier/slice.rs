@@ -14,9 +14,9 @@ use crate::{
         messages::{Read, Reader},
         overload::Work,
     },
-    runtime::{Runtime, actor::Context},
-    state_machine::StateMachineError,
-    types::Time,
+    environment::runtime::{Runtime, actor::Context},
+    model::types::Time,
+    state::state_machine::StateMachineError,
 };
 
 /// How the state machine has spent a slice.

@@ -10,16 +10,18 @@ use super::{
     watchdog::ProgressFlag,
 };
 use crate::{
-    entry::{Entries, Entry, Payload, SnapshotMeta},
-    error::{WriteError, one_line},
-    executed::is_switched,
-    membership::{Membership, decision::ApplyFailure},
-    old_data::state_machine::Layout,
-    state_machine::{
-        Allowance, Encoding, MachineType, Position, RecordChange, StateMachineError, fingerprint,
+    codec::message_pack::fingerprint,
+    model::{
+        entry::{Entries, Entry, Payload, SnapshotMeta},
+        error::{WriteError, one_line},
+        executed::is_switched,
+        membership::{Membership, decision::ApplyFailure},
+        types::{ClusterTime, LogId, LogIndex},
+    },
+    state::state_machine::{
+        Allowance, Encoding, MachineType, Position, RecordChange, StateMachineError, old_data::Layout,
         position_record, result,
     },
-    types::{ClusterTime, LogId, LogIndex},
 };
 
 /// The applier reads the clock about once per this number of entries.
@@ -40,7 +42,8 @@ pub(super) struct Committed {
 /// The commands that a client waits for, but that have no output, with the errors. They are sorted.
 pub(super) type Errors = Vec<(LogId, WriteError)>;
 
-/// What the commands of a turn are. No turn has entries from both sides of a [switch](crate::executed).
+/// What the commands of a turn are. No turn has entries from both sides of a
+/// [switch](crate::model::executed).
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
     Plain,

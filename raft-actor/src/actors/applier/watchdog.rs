@@ -17,11 +17,13 @@ use std::{
 use super::read_queue::ReadQueue;
 use crate::{
     actors::messages::{EntryWaiter, Job, Read, ToApplier, ToConsensus},
-    config::Config,
     core::Input,
-    error::{ReadError, WriteError},
-    runtime::{Timer, actor::Context, mailbox::Addr, sleep},
-    types::{LogIndex, Time},
+    environment::runtime::{Timer, actor::Context, mailbox::Addr, sleep},
+    model::{
+        config::Config,
+        error::{ReadError, WriteError},
+        types::{LogIndex, Time},
+    },
 };
 
 /// The worker thread sets this after each command, each read, and each part of a snapshot or digest. So a

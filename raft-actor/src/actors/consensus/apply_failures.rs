@@ -8,10 +8,12 @@ use super::Consensus;
 use crate::{
     actors::messages::ToApplier,
     core::Input,
-    entry::SnapshotMeta,
-    membership::decision::{ApplyFailure, Decision},
-    receipt::Mismatch,
-    types::{LogIndex, Time},
+    model::{
+        entry::SnapshotMeta,
+        membership::decision::{ApplyFailure, Decision},
+        receipt::Mismatch,
+        types::{LogIndex, Time},
+    },
 };
 
 /// How long the status names a failure that the node has overcome.

@@ -30,18 +30,20 @@ use self::{
 use super::peers::Peers;
 use crate::{
     actors::messages::{ChangeResult, Consistency, Read, Waiter},
-    config::Config,
     core::{Input, Raft},
-    entry::SnapshotMeta,
-    error::{
-        ReadError, SnapshotError, WriteError,
-        wording::{NO_MEMBER, cannot_decode},
+    environment::runtime::{Permits, Watch},
+    model::{
+        config::Config,
+        entry::SnapshotMeta,
+        error::{
+            ReadError, SnapshotError, WriteError,
+            wording::{NO_MEMBER, cannot_decode},
+        },
+        membership::{ChangeError, MembershipChange, TransferError},
+        message::{ForwardMembershipChange, ForwardWrites, Message},
+        types::{LogId, LogIndex, NodeId, Role, Term, Time},
     },
-    membership::{ChangeError, MembershipChange, TransferError},
-    message::{ForwardMembershipChange, ForwardWrites, Message},
-    runtime::{Permits, Watch},
-    state_machine::MachineType,
-    types::{LogId, LogIndex, NodeId, Role, Term, Time},
+    state::state_machine::MachineType,
 };
 
 /// How long the status reports an overload after its last refusal.

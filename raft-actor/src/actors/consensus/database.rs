@@ -2,12 +2,13 @@
 
 use super::Consensus;
 use crate::{
-    actors::messages::{DAMAGED_DATABASE, DatabaseProblems},
+    actors::{
+        events::EventKind,
+        messages::{DAMAGED_DATABASE, DatabaseProblems},
+    },
     core::Input,
-    error::SnapshotError,
-    events::EventKind,
-    state_machine::SharedMonitor,
-    types::Time,
+    model::{error::SnapshotError, types::Time},
+    state::state_machine::SharedMonitor,
 };
 
 #[derive(Default)]

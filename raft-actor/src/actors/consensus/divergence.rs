@@ -11,12 +11,14 @@ use super::{
 };
 use crate::{
     actors::messages::{Consistency, Read},
-    error::ReadError,
-    extensions::{Extensions, Tagged, tag},
-    message::Message,
-    state_machine::digest::FieldSums,
-    status::StateDigest,
-    types::{LogId, NodeId, Role, Term},
+    codec::digest::FieldSums,
+    model::{
+        error::ReadError,
+        extensions::{Extensions, Tagged, tag},
+        message::Message,
+        status::StateDigest,
+        types::{LogId, NodeId, Role, Term},
+    },
 };
 
 /// The id of the messages. The other requests for digests use a time.

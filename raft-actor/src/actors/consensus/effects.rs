@@ -4,10 +4,12 @@ use super::{Consensus, reports};
 use crate::{
     actors::messages::{ToApplier, ToLogStore, ToSnapshotter},
     core::Effect,
-    entry::Entries,
-    error::SnapshotError,
-    message::Message,
-    types::{NodeId, Role, Term, Time},
+    model::{
+        entry::Entries,
+        error::SnapshotError,
+        message::Message,
+        types::{NodeId, Role, Term, Time},
+    },
 };
 
 impl Consensus {

@@ -18,15 +18,17 @@ pub(super) use self::turns::Turns;
 use super::Consensus;
 use crate::{
     actors::messages::{DigestReply, IfLarge, Job, ToApplier},
+    codec::digest::FieldSums,
     core::Input,
-    entry::SnapshotMeta,
-    error::{DigestError, SnapshotError},
-    extensions::Extensions,
-    message::{Housekeeping, Message},
-    runtime::Slot,
-    state_machine::digest::FieldSums,
-    status::StateDigest,
-    types::{LogId, NodeId, Role, Time},
+    environment::runtime::Slot,
+    model::{
+        entry::SnapshotMeta,
+        error::{DigestError, SnapshotError},
+        extensions::Extensions,
+        message::{Housekeeping, Message},
+        status::StateDigest,
+        types::{LogId, NodeId, Role, Time},
+    },
 };
 
 /// Turns.

@@ -27,11 +27,13 @@ use self::{
 };
 use crate::{
     actors::{expected_disk::ExpectedDisk, messages::ToReplicator},
-    config::Config,
     core::Raft,
-    message::{AnnounceAddress, IdentityMismatch, Message},
-    runtime::mailbox::Addr,
-    types::{NodeId, SenderIdentity, Time},
+    environment::runtime::mailbox::Addr,
+    model::{
+        config::Config,
+        message::{AnnounceAddress, IdentityMismatch, Message},
+        types::{NodeId, SenderIdentity, Time},
+    },
 };
 
 /// Starts a replicator for a peer at an address. The last argument is the number in its reports.

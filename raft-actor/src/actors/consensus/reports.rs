@@ -8,11 +8,15 @@ use std::sync::Arc;
 
 use self::{digests::Digests, metering::Metering, storage_warnings::StorageWarnings};
 use crate::{
-    config::Config,
+    actors::{
+        events::{EventKind, EventPublisher},
+        observer::{Observer, Step},
+    },
     core::{Effects, Input, Raft},
-    events::{EventKind, EventPublisher},
-    observer::{Observer, Step},
-    types::{LogIndex, NodeId, Time},
+    model::{
+        config::Config,
+        types::{LogIndex, NodeId, Time},
+    },
 };
 
 pub(super) struct Reports {

@@ -7,9 +7,11 @@ use super::Consensus;
 use crate::{
     actors::messages::{Consistency, Read, ToLogStore},
     core::{Contradiction, Input, Obstacle},
-    error::ReadError,
-    receipt::EntryResult,
-    types::{LogId, LogIndex, Time},
+    model::{
+        error::ReadError,
+        receipt::EntryResult,
+        types::{LogId, LogIndex, Time},
+    },
 };
 
 /// How far the record can lag. It is multiplied by the number of groups, which limits the load on a process.

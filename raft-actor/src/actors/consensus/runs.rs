@@ -6,9 +6,8 @@ use std::time::Duration;
 use super::{Consensus, apply_failures::ALARM_DURATION};
 use crate::{
     actors::messages::{RunFailure, ToApplier},
-    error::WriteError,
-    state_machine::execution::RunResult,
-    types::Time,
+    model::{error::WriteError, types::Time},
+    state::state_machine::execution::RunResult,
 };
 
 impl Consensus {

@@ -10,12 +10,16 @@ use std::sync::Arc;
 use self::{barrier::Barrier, last_snapshot::PeerDigests};
 use super::{Consensus, clients::Clients, peers::Peers};
 use crate::{
-    actors::messages::ToLogStore,
-    config::Config,
+    actors::{
+        messages::ToLogStore,
+        shutdown_state::{ARCHIVE, LastEntries, ShutdownState},
+    },
     core::Raft,
-    runtime::{Affinity, SharedRuntime, mailbox::Addr},
-    shutdown::{ARCHIVE, LastEntries, ShutdownState},
-    types::{Role, Time},
+    environment::runtime::{Affinity, SharedRuntime, mailbox::Addr},
+    model::{
+        config::Config,
+        types::{Role, Time},
+    },
 };
 
 pub(super) struct Shutdown {

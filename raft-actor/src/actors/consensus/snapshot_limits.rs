@@ -12,7 +12,7 @@ use std::{
 use crate::{
     actors::messages::ToConsensus,
     core::{Input, Raft},
-    runtime::{Affinity, SharedRuntime, Slot, Slots, mailbox::Addr},
+    environment::runtime::{Affinity, SharedRuntime, Slot, Slots, mailbox::Addr},
 };
 
 /// Each snapshot needs a worker thread, and can hold a copy of the state. With two, a large snapshot does not

@@ -5,8 +5,8 @@ use super::Consensus;
 use crate::{
     actors::messages::{ToConsensus, ToElectionTimer},
     core::Input,
-    runtime::actor::Context,
-    types::Time,
+    environment::runtime::actor::Context,
+    model::types::Time,
 };
 
 impl Consensus {

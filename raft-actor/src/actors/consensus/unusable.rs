@@ -9,13 +9,15 @@ use bytes::Bytes;
 use crate::{
     actors::messages::{Impairment, ImpairmentWatch},
     core::{Input, Raft},
-    entry::{Entries, Entry, Payload, SnapshotMeta},
-    executed::{Executed, is_executed},
-    membership::Membership,
-    message::AppendEntries,
-    receipt::is_receipt,
-    state_machine::MachineType,
-    types::{ClusterTime, LogId, LogIndex, NodeId, Term},
+    model::{
+        entry::{Entries, Entry, Payload, SnapshotMeta},
+        executed::{Executed, is_executed},
+        membership::Membership,
+        message::AppendEntries,
+        receipt::is_receipt,
+        types::{ClusterTime, LogId, LogIndex, NodeId, Term},
+    },
+    state::state_machine::MachineType,
 };
 
 /// The problem that keeps this node from following its leader.

@@ -17,9 +17,9 @@ use tokio::sync::oneshot;
 use tracing::Span;
 
 use crate::{
-    error::WriteError,
-    state_machine::{Encoding, StateMachineError, discard},
-    types::LogId,
+    codec::guard::discard,
+    model::{error::WriteError, types::LogId},
+    state::state_machine::{Encoding, StateMachineError},
 };
 
 /// The result of a write: its log ID and output, or an error.

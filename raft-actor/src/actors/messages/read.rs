@@ -14,9 +14,11 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::{
-    error::ReadError,
-    runtime::Permit,
-    types::{ClusterTime, Time},
+    environment::runtime::Permit,
+    model::{
+        error::ReadError,
+        types::{ClusterTime, Time},
+    },
 };
 
 /// How recent the data of a [`Node::read_with`](crate::node::Node::read_with) or a `Service::read_with` must

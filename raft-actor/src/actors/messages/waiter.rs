@@ -10,11 +10,13 @@ use super::{
     output::{AnyOutput, Reply, WriteResult, lost_output},
 };
 use crate::{
-    error::WriteError,
-    message::{ForwardWritesReply, Message},
-    runtime::{Permit, mailbox::Addr},
-    state_machine::{Allowance, Encoding},
-    types::{LogId, Time},
+    environment::runtime::{Permit, mailbox::Addr},
+    model::{
+        error::WriteError,
+        message::{ForwardWritesReply, Message},
+        types::{LogId, Time},
+    },
+    state::state_machine::{Allowance, Encoding},
 };
 
 /// Beyond this size of the outputs in one reply to forwarded writes, large ones have an unknown outcome. A

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::name::FileName;
-use crate::types::LogIndex;
+use crate::model::types::LogIndex;
 
 /// The entries that some files contain. It needs memory per gap, and not per file.
 #[derive(Clone, Debug, Default)]

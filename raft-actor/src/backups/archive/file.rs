@@ -14,14 +14,18 @@ use super::{
     timeline::Mark,
 };
 use crate::{
-    backup::{BackupReader, Header, write_file},
-    entry::{Entry, Payload, SnapshotMeta},
-    executed::{Executed, Work},
-    membership::Membership,
+    codec::{
+        backup_file::{BackupReader, Header, write_file},
+        digest::build_id,
+    },
+    model::{
+        entry::{Entry, Payload, SnapshotMeta},
+        executed::{Executed, Work},
+        membership::Membership,
+        receipt::read_receipt,
+        types::{ClusterTime, LogId, LogIndex},
+    },
     node::archive::AppliedEntries,
-    receipt::read_receipt,
-    state_machine::digest::build_id,
-    types::{ClusterTime, LogId, LogIndex},
 };
 
 const FORMAT: u8 = 1;
@@ -111,7 +115,7 @@ impl<'a> Opened<'a> {
             return Err(io::Error::new(ErrorKind::Unsupported, problem));
         }
         reader.by_ref().take(u32::from_le_bytes(length).into()).read_to_end(&mut head)?;
-        let head: Head = crate::stored::take(&head).map_err(invalid)?.0;
+        let head: Head = crate::model::postcard_values::take(&head).map_err(invalid)?.0;
         let SnapshotMeta { last, membership, .. } = &reader.header().snapshot;
         let content = (head.previous.index.next(), last.index, membership.genesis());
         match content == (name.first, name.last, name.writer.genesis) {
@@ -139,7 +143,7 @@ pub(super) fn read_entries(name: FileName, source: &mut dyn Read) -> io::Result<
     let mut rest: &[u8] = &bytes;
     while !rest.is_empty() {
         let entry: Entry;
-        (entry, rest) = crate::stored::take(rest).map_err(invalid)?;
+        (entry, rest) = crate::model::postcard_values::take(rest).map_err(invalid)?;
         entries.push(entry);
     }
     match entries.iter().map(|entry| entry.id.index.0).eq(name.first.0..=name.last.0) {

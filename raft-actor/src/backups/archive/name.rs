@@ -5,7 +5,7 @@ use std::fmt;
 
 use crate::{
     backups::name::{ARCHIVE, Name},
-    types::{ClusterId, LogIndex, NodeId},
+    model::types::{ClusterId, LogIndex, NodeId},
 };
 
 /// One data directory in one cluster.

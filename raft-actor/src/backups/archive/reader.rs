@@ -19,7 +19,6 @@ use super::{
     timeline::Timeline,
 };
 use crate::{
-    backup::BackupReader,
     backups::{
         catalog::{Catalog, History, list_archive},
         destination::{Files, Found, header},
@@ -27,9 +26,12 @@ use crate::{
         overview::Summary,
         refusal::{Refusal, Target},
     },
-    entry::Entry,
-    membership::Membership,
-    types::{ClusterTime, LogId, LogIndex},
+    codec::backup_file::BackupReader,
+    model::{
+        entry::Entry,
+        membership::Membership,
+        types::{ClusterTime, LogId, LogIndex},
+    },
 };
 
 /// How many files with entries are read at once.

@@ -6,11 +6,13 @@ use std::{collections::VecDeque, time::Duration};
 use super::timeline::Mark;
 use crate::{
     backups::catalog::History,
-    status::{
-        ArchiveStatus,
-        problems::{Problem, ProblemKind},
+    model::{
+        status::{
+            ArchiveStatus,
+            problems::{Problem, ProblemKind},
+        },
+        types::{LogIndex, Time},
     },
-    types::{LogIndex, Time},
 };
 
 /// The marks of seven busy hours. While the destination hangs, the later entries get none.

@@ -19,11 +19,13 @@ use crate::{
         lineage::is_unrecorded,
         name::Name,
     },
-    membership::Membership,
+    environment::runtime::sleep,
+    model::{
+        membership::Membership,
+        status::Status,
+        types::{LogIndex, Time},
+    },
     node::AnyNode,
-    runtime::sleep,
-    status::Status,
-    types::{LogIndex, Time},
 };
 
 /// How many files are read for the time of a backup.

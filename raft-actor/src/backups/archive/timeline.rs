@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::watch::READ_TIMEOUT;
-use crate::types::LogIndex;
+use crate::model::types::LogIndex;
 
 /// How much clocks may differ, and how old a write may be that a replay to a time omits.
 pub(crate) const TOLERANCE_MS: u64 = 3000;

@@ -20,11 +20,11 @@ use super::{
     timeline::Mark,
 };
 use crate::{
+    actors::shutdown_state::ActorGuard,
     backups::destination::{Content, Files},
+    environment::runtime::{sleep, until},
+    model::types::{LogIndex, Time},
     node::archive::AppliedEntries,
-    runtime::{sleep, until},
-    shutdown::ActorGuard,
-    types::{LogIndex, Time},
 };
 
 /// A file takes no more entries once it has this size.

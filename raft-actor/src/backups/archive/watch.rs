@@ -4,10 +4,12 @@ use std::{sync::Arc, time::Duration};
 
 use super::{Archiver, TICK};
 use crate::{
+    environment::runtime::{sleep, timeout},
+    model::{
+        status::Status,
+        types::{LogIndex, Time},
+    },
     node::AnyNode,
-    runtime::{sleep, timeout},
-    status::Status,
-    types::{LogIndex, Time},
 };
 
 /// A slower read says too little about the time of its entries. An idle node reads this often.

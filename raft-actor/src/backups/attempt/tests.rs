@@ -9,10 +9,9 @@ use futures_util::{FutureExt, StreamExt, stream::BoxStream};
 
 use super::*;
 use crate::{
-    backup::write_file,
     backups::destination::{Destination, Reading},
-    entry::SnapshotMeta,
-    types::LogId,
+    codec::backup_file::write_file,
+    model::{entry::SnapshotMeta, types::LogId},
 };
 
 const DAY: u64 = 86_400;

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 use super::roles::Member;
 use crate::{
     core::protocol::{Follower, Protocol},
-    types::{LogIndex, NodeId, Role, Term, Time},
+    model::types::{LogIndex, NodeId, Role, Term, Time},
 };
 
 /// The status names a stalled peer after this many election timeouts.

@@ -7,7 +7,7 @@
 
 use crate::{
     core::protocol::{Action, Protocol},
-    types::NodeId,
+    model::types::NodeId,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -19,7 +19,7 @@ use self::{
     roles::{Cluster, Gate, Member, TakeOver, Wanted, next_change},
 };
 use super::protocol::{Action, Protocol};
-use crate::{
+use crate::model::{
     status::Status,
     types::{GroupId, NodeId, Role, Time},
 };

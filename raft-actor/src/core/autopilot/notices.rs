@@ -17,9 +17,11 @@ use crate::{
         Input,
         protocol::{Action, Protocol},
     },
-    extensions::{Extensions, Tagged, tag},
-    message::Message,
-    types::{GroupId, NodeId, Role},
+    model::{
+        extensions::{Extensions, Tagged, tag},
+        message::Message,
+        types::{GroupId, NodeId, Role},
+    },
 };
 
 /// A node repeats its report of stuck nodes several times in this time.

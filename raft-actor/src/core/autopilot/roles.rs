@@ -13,7 +13,7 @@ pub(super) use self::{
     cluster::{Cluster, Gate, Member, TakeOver, Wanted},
     spares::may_be_spare,
 };
-use crate::{core::protocol::Action, types::NodeId};
+use crate::{core::protocol::Action, model::types::NodeId};
 
 /// One step, the reason to wait, or `None` if the group is as wanted.
 type Next = Option<Result<Action, Wait>>;

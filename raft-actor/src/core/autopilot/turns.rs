@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 
 use super::Autopilot;
-use crate::{core::protocol::Protocol, types::NodeId};
+use crate::{core::protocol::Protocol, model::types::NodeId};
 
 /// What a leader knows about the peers that could relieve it. Empty on any other node.
 pub(crate) struct TurnView {

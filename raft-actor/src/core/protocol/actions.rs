@@ -6,10 +6,12 @@ use std::collections::BTreeSet;
 use super::{membership_checks::Amendment, state::Protocol};
 use crate::{
     core::Effect,
-    extensions::Extensions,
-    membership::{MembershipChange, plan::Plan},
-    message::Message,
-    types::NodeId,
+    model::{
+        extensions::Extensions,
+        membership::{MembershipChange, plan::Plan},
+        message::Message,
+        types::NodeId,
+    },
 };
 
 /// The text of an action is its [`Effect::SelfRepair`].

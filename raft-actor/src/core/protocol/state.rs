@@ -20,13 +20,15 @@ use super::{
     trailing_entries::Trailing,
 };
 use crate::{
-    config::Config,
     core::{Effects, LogReader},
-    entry::{Entries, LogState, SnapshotMeta},
-    membership::Membership,
-    message::{Message, ReadId},
-    status::{PeerStatus, Status},
-    types::{ClusterTime, GroupId, HardState, LogId, LogIndex, NodeId, Role, Term, Time},
+    model::{
+        config::Config,
+        entry::{Entries, LogState, SnapshotMeta},
+        membership::Membership,
+        message::{Message, ReadId},
+        status::{PeerStatus, Status},
+        types::{ClusterTime, GroupId, HardState, LogId, LogIndex, NodeId, Role, Term, Time},
+    },
 };
 
 /// The Raft state of one node. [`Raft`](crate::core::Raft) documents the methods that it forwards.
@@ -219,7 +221,7 @@ pub(super) struct Following {
     /// Whether the leader is known to [apply its entries first](super::leader_first).
     pub(super) leader_applies_first: bool,
     /// The leader names its build only to a node with a mismatch.
-    pub(super) leader_build: Option<crate::receipt::Recorder>,
+    pub(super) leader_build: Option<crate::model::receipt::Recorder>,
     /// Only for witnesses: all full voters have the log up to this index.
     pub(super) replicated_index: LogIndex,
     /// The reads that were forwarded to the leader and when, oldest first.

@@ -8,10 +8,13 @@ use std::mem;
 use super::state::{Following, Protocol, TermWindow};
 use crate::{
     core::{Effect, Effects, Input},
-    message::{
-        AppendEntriesReply, AppendOutcome, InstallSnapshotReply, Message, ReadIndexReply, RequestVoteReply,
+    model::{
+        message::{
+            AppendEntriesReply, AppendOutcome, InstallSnapshotReply, Message, ReadIndexReply,
+            RequestVoteReply,
+        },
+        types::{HardState, LogIndex, NodeId, Role, SenderIdentity, Term, Time},
     },
-    types::{HardState, LogIndex, NodeId, Role, SenderIdentity, Term, Time},
 };
 
 /// The maximum increase of a node's term by messages within one `election_timeout_min`.

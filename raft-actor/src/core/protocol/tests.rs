@@ -4,15 +4,19 @@ use bytes::Bytes;
 
 use super::{Action, Protocol, log::Cut};
 use crate::{
-    config::Config,
     core::{Effect, Input, LogReader},
-    entry::{Entry, LogState, Payload, SnapshotMeta},
-    membership::{
-        Membership, MembershipChange,
-        decision::{ApplyFailure, Decision, Verdict},
+    model::{
+        config::Config,
+        entry::{Entry, LogState, Payload, SnapshotMeta},
+        membership::{
+            Membership, MembershipChange,
+            decision::{ApplyFailure, Decision, Verdict},
+        },
+        message::{
+            AppendEntries, AppendEntriesReply, AppendOutcome, InstallSnapshot, Message, RequestVoteReply,
+        },
+        types::{ClusterTime, HardState, LogId, LogIndex, NodeId, SenderIdentity, Term, Time},
     },
-    message::{AppendEntries, AppendEntriesReply, AppendOutcome, InstallSnapshot, Message, RequestVoteReply},
-    types::{ClusterTime, HardState, LogId, LogIndex, NodeId, SenderIdentity, Term, Time},
 };
 
 impl Protocol {

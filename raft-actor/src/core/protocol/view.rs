@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{progress::Progress, snapshot_transfer::SnapshotTransfer, state::Protocol};
-use crate::{
+use crate::model::{
     config::Config,
     types::{LogIndex, NodeId, Term, Time},
 };

@@ -9,14 +9,16 @@ use crate::{
         ApplicationPart, Contradiction, Input, Obstacle, Unarchived,
         autopilot::{Autopilot, TurnView},
     },
-    entry::{Entry, SnapshotMeta},
-    extensions::{Extensions, tag},
-    membership::{
-        Membership,
-        decision::{ApplyFailure, Decision},
+    model::{
+        entry::{Entry, SnapshotMeta},
+        extensions::{Extensions, tag},
+        membership::{
+            Membership,
+            decision::{ApplyFailure, Decision},
+        },
+        receipt::{Mismatch, Recorder},
+        types::{ClusterTime, LogId, LogIndex, NodeId, SenderIdentity, Time},
     },
-    receipt::{Mismatch, Recorder},
-    types::{ClusterTime, LogId, LogIndex, NodeId, SenderIdentity, Time},
 };
 
 forward! {

@@ -1,7 +1,7 @@
 //! Tells an operator why a node waits at a failed entry, and what to do.
 
 use super::Raft;
-use crate::{
+use crate::model::{
     membership::decision::ApplyFailure,
     receipt::{Mismatch, Recorder},
     status::problems::OTHER_RESULT,

@@ -22,9 +22,9 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::{
-    error::ReadError,
-    runtime::{Affinity, BoxFuture, SharedRuntime, timeout},
-    state_machine::Page,
+    environment::runtime::{Affinity, BoxFuture, SharedRuntime, timeout},
+    model::error::ReadError,
+    state::state_machine::Page,
 };
 
 const TAIL_EVENTS_MAX: usize = 1024;

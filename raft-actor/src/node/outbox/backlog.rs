@@ -11,10 +11,12 @@ use std::{
 
 use super::{delivery::Delivery, trend::Trend};
 use crate::{
+    environment::runtime::{Affinity, BoxFuture, Runtime as _, sleep},
+    model::{
+        status::Backlog,
+        types::{ShardId, Time},
+    },
     node::{AnyNode as _, Consistency, Node, Untyped},
-    runtime::{Affinity, BoxFuture, Runtime as _, sleep},
-    status::Backlog,
-    types::{ShardId, Time},
 };
 
 const MEASURE_EVERY: Duration = Duration::from_secs(1);

@@ -22,11 +22,14 @@ use super::{
     tracker::{Acknowledgement, Tracker},
 };
 use crate::{
-    error::WriteError,
+    codec::guard::reason_of,
+    environment::runtime::{BoxFuture, sleep, timeout},
+    model::{
+        error::WriteError,
+        types::{GroupId, ShardId, Term},
+    },
     node::{Consistency, FeedEvent, Node, Untyped, retry::Retry},
-    runtime::{BoxFuture, sleep, timeout},
-    state_machine::{FeedView, NO_OUTBOX, StateMachineError, WaitingEvent, reason_of},
-    types::{GroupId, ShardId, Term},
+    state::state_machine::{FeedView, NO_OUTBOX, StateMachineError, WaitingEvent},
 };
 
 const ATTEMPT_MAX: Duration = Duration::from_secs(60);

@@ -18,11 +18,13 @@ use super::{
     tracker::{Acknowledgement, Events, Failure, Tracker},
 };
 use crate::{
-    error::{WriteError, wording::CANNOT_DELIVER},
+    environment::runtime::{BoxFuture, Runtime as _, timeout},
+    model::{
+        error::{WriteError, wording::CANNOT_DELIVER},
+        types::{ShardId, Time},
+    },
     node::{FeedEvent, retry::Retry},
-    runtime::{BoxFuture, Runtime as _, timeout},
-    state_machine::WaitingEvent,
-    types::{ShardId, Time},
+    state::state_machine::WaitingEvent,
 };
 
 /// An acknowledgement is also due after this many events.

@@ -6,8 +6,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::{
-    runtime::{SharedRuntime, timeout},
-    types::Time,
+    environment::runtime::{SharedRuntime, timeout},
+    model::types::Time,
 };
 
 #[derive(Default)]

@@ -13,8 +13,8 @@ use super::{
     drain::drain,
 };
 use crate::{
+    environment::runtime::BoxFuture,
     node::{Node, Untyped},
-    runtime::BoxFuture,
 };
 
 impl Delivery {

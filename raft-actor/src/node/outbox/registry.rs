@@ -12,11 +12,10 @@ use super::{
     gate::Gate,
 };
 use crate::{
+    environment::runtime::Runtime as _,
+    model::{status::Backlog, types::Time},
     node::{Node, Shared},
-    runtime::Runtime as _,
-    state_machine::{BatchStateMachine, outbox_of},
-    status::Backlog,
-    types::Time,
+    state::state_machine::{BatchStateMachine, outbox_of},
 };
 
 /// An outbox of the initial state.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::state_machine::StateMachineError;
+use crate::state::state_machine::StateMachineError;
 
 const DELAY_MAX: Duration = Duration::from_secs(3600);
 

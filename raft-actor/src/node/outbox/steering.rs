@@ -10,12 +10,15 @@ use super::{
     tracker::{Acknowledgement, Events, Tracker},
 };
 use crate::{
-    error::WriteError,
+    codec::message_pack::command_text,
+    environment::runtime::BoxFuture,
+    model::{
+        error::WriteError,
+        status::Status,
+        types::{Role, ShardId, Term},
+    },
     node::{Consistency, Node, Untyped},
-    runtime::BoxFuture,
-    state_machine::{FeedView, WaitingEvent, command_text, event_key},
-    status::Status,
-    types::{Role, ShardId, Term},
+    state::state_machine::{FeedView, WaitingEvent, event_key},
 };
 
 /// How many events a group lists. Its shards share this number, but each lists its oldest event.

@@ -10,10 +10,10 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::{
+    environment::runtime::Backoff,
+    model::types::{ShardId, Time},
     node::retry::backoff,
-    runtime::Backoff,
-    state_machine::event_key,
-    types::{ShardId, Time},
+    state::state_machine::event_key,
 };
 
 /// A whole outbox can fail, and each event keeps its reason.

@@ -5,18 +5,22 @@ use std::{path::Path, time::Duration};
 
 use super::{Restoration, Stored};
 use crate::{
-    backup::BackupReader,
-    entry::SnapshotMeta,
-    error::StartError,
+    codec::backup_file::BackupReader,
+    environment::{
+        runtime::{Affinity, Runtime, sleep, until},
+        storage::StorageError,
+    },
+    model::{
+        entry::SnapshotMeta,
+        error::StartError,
+        snapshot_meta::genesis_of,
+        status::Status,
+        types::{GroupId, LogId, NodeId},
+    },
     node::{
         AnyNode, Node, Untyped,
         survey::{Responses, Survey, is_same_backup},
     },
-    runtime::{Affinity, Runtime, sleep, until},
-    snapshot::genesis_of,
-    status::Status,
-    storage::StorageError,
-    types::{GroupId, LogId, NodeId},
 };
 
 const ASK_EVERY: Duration = Duration::from_secs(1);

@@ -6,17 +6,19 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::{
-    error::WriteError,
+    codec::guard::guarded,
+    environment::runtime::on_worker,
+    model::{
+        error::WriteError,
+        types::{ShardId, Time},
+    },
     node::{Consistency, counter_floor},
-    runtime::on_worker,
     shards::{
         checksum,
         requests::{BackupRequest, CopyInfo, Outcome, Reply, Target, write_error},
         routing::{Addressee, Router, part_of},
         state::{Export, GroupCommand, Step, index_in},
     },
-    state_machine::guarded,
-    types::{ShardId, Time},
 };
 
 /// A node drops a copy that its backup has not used for this many times `request_timeout`.

@@ -18,13 +18,13 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::{
+    environment::runtime::{Affinity, sleep, timeout},
+    model::types::{GroupId, NodeId, Time},
     node::AnyNode,
-    runtime::{Affinity, sleep, timeout},
     shards::{
         requests::{Outcome, Reply, Request, Target, unreachable},
         routing::{RETRY_MAX, Router},
     },
-    types::{GroupId, NodeId, Time},
 };
 
 const RENEW_EVERY: Duration = Duration::from_millis(250);

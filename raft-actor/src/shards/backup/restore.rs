@@ -16,12 +16,18 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::{
-    backup::{BackupReader, SavedShard},
-    config::Config,
-    error::WriteError,
-    membership::Membership,
+    codec::{
+        backup_file::{BackupReader, SavedShard},
+        guard::guarded,
+    },
+    environment::runtime::{Watch, on_worker, sleep, until},
+    model::{
+        config::Config,
+        error::WriteError,
+        membership::Membership,
+        types::{NodeId, ShardId},
+    },
     node::{FirstState, Leading, creation::found_cluster},
-    runtime::{Watch, on_worker, sleep, until},
     shards::{
         requests::{
             BackupRequest, Outcome, Owner, Reply, Request, Target, problem, unreachable, write_error,
@@ -32,8 +38,6 @@ use crate::{
         },
         versions::release,
     },
-    state_machine::guarded,
-    types::{NodeId, ShardId},
 };
 
 /// The delay before a shard is sent again, and how often that happens before the file is opened again.

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use super::Migrations;
 use crate::{
+    model::types::{GroupId, LogIndex, ShardId},
     node::counter_floor,
     shards::{
         Error,
@@ -18,7 +19,6 @@ use crate::{
         routing::{ShardCopy, download, export},
         state::{MapChange, MapCommand, Placement, ShardMap, Stage, Step},
     },
-    types::{GroupId, LogIndex, ShardId},
 };
 
 impl Migrations {

@@ -8,9 +8,11 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
+    model::{
+        status::{Alarm, problems::ProblemKind},
+        types::{GroupId, ShardId, Time},
+    },
     shards::state::ShardMap,
-    status::{Alarm, problems::ProblemKind},
-    types::{GroupId, ShardId, Time},
 };
 
 const STUCK_AFTER: Duration = Duration::from_secs(30);

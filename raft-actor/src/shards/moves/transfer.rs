@@ -11,17 +11,19 @@ use tokio::sync::OnceCell;
 
 use super::stuck_moves::Arrivals;
 use crate::{
-    error::{ReadError, WriteError},
-    membership::Membership,
-    runtime::{on_worker, timeout},
+    codec::guard::guarded,
+    environment::runtime::{on_worker, timeout},
+    model::{
+        error::{ReadError, WriteError},
+        membership::Membership,
+        types::{GroupId, NodeId, ShardId},
+    },
     shards::{
         requests::{Outcome, Release, Reply, Request, Target, write_error},
         routing::{Addressee, Router, ShardCopy, WAIT_MAX, download, export, part_of},
         state::{GroupCommand, Step},
         versions::{probe, release},
     },
-    state_machine::guarded,
-    types::{GroupId, NodeId, ShardId},
 };
 
 /// Whether a node can restore a copy. The error contains the reason.

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use crate::{
+    environment::runtime::{sleep, timeout, until},
     node::ImpairmentWatch,
-    runtime::{sleep, timeout, until},
     shards::{
         routing::{Router, WAIT_MAX},
         state::Replica,

@@ -7,13 +7,16 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::ShardedNode;
 use crate::{
-    error::{ReadError, WriteError},
+    environment::runtime::{BoxFuture, Runtime as _, sleep, timeout},
+    model::{
+        error::{ReadError, WriteError},
+        status::missing::Method,
+        types::{LogIndex, ShardId, Term},
+    },
     node::{
         Acknowledgement, AnyNode, Consistency, Delivery, FeedEvent, FeedReader, Fetch, Node, Outboxes,
         Untyped, feed::FeedHistory,
     },
-    replica::command::{BuiltIn, SessionCommand},
-    runtime::{BoxFuture, Runtime as _, sleep, timeout},
     shards::{
         Sharded,
         requests::{Input, Outcome, Reply, Request, read_error},
@@ -21,9 +24,10 @@ use crate::{
         shard_of_query,
         state::{Application, GroupCommand},
     },
-    state_machine::{FeedView, StateMachineError},
-    status::missing::Method,
-    types::{LogIndex, ShardId, Term},
+    state::{
+        exactly_once::command::{BuiltIn, SessionCommand},
+        state_machine::{FeedView, StateMachineError},
+    },
 };
 
 /// How often a delivery looks for new replicas on this node.

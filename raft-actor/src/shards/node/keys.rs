@@ -7,22 +7,23 @@ use bytes::Bytes;
 
 use super::ShardedNode;
 use crate::{
-    client::keyed::{KeyedOutput, TICK},
-    error::WriteError,
-    replica::{
-        command::BuiltIn,
-        keys::{Attempts, KeyUse, KeyedRequest},
-        outcome::Outcome,
-    },
-    runtime::{BoxFuture, sleep},
+    environment::runtime::{BoxFuture, sleep},
+    model::{error::WriteError, types::ShardId},
+    node::client::keyed::{KeyedOutput, TICK},
     shards::{
         Sharded,
         requests::{Output, Reply, Request},
         routing::Router,
         shard_of, shard_of_command,
     },
-    state_machine::{StateMachineError, encode_checked, explain_encoding},
-    types::ShardId,
+    state::{
+        exactly_once::{
+            command::BuiltIn,
+            keys::{Attempts, KeyUse, KeyedRequest},
+            outcome::Outcome,
+        },
+        state_machine::{StateMachineError, encode_checked, explain_encoding},
+    },
 };
 
 impl<S: Sharded> ShardedNode<S> {

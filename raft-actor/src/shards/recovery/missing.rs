@@ -11,16 +11,18 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
+    environment::runtime::{Backoff, sleep},
+    model::{
+        status::{Alarm, Evidence, problems::ProblemKind},
+        types::{GroupId, ShardId},
+    },
     node::Consistency,
-    runtime::{Backoff, sleep},
     shards::{
         Error, RETRY_MAX, RETRY_MIN,
         requests::{BackupRequest, CopyInfo, Outcome, Owner, Reply, Request, Target},
         routing::Router,
         state::{GroupState, Placement, Replica, ShardMap, Stage},
     },
-    status::{Alarm, Evidence, problems::ProblemKind},
-    types::{GroupId, ShardId},
 };
 
 /// An alarm names at most this many shards.

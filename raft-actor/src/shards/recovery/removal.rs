@@ -10,14 +10,14 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::missing::search;
 use crate::{
-    runtime::{Backoff, sleep, timeout},
+    environment::runtime::{Backoff, sleep, timeout},
+    model::types::{GroupId, ShardId},
     shards::{
         RETRY_MAX, RETRY_MIN,
         requests::{Owner, Reply, Request, Target, write_error},
         routing::Router,
         state::{MapError, Placement, ShardMap, Stage},
     },
-    types::{GroupId, ShardId},
 };
 
 const PROBES_MAX: usize = 128;

@@ -16,15 +16,17 @@ use futures_util::future::join_all;
 
 use super::succession::succession_timeout;
 use crate::{
-    membership::Membership,
+    environment::runtime::{sleep, timeout},
+    model::{
+        membership::Membership,
+        types::{NodeId, Time},
+    },
     node::AnyNode,
-    runtime::{sleep, timeout},
     shards::{
         concurrent::try_for_each,
         requests::{Reply, Request, Target},
         routing::Router,
     },
-    types::{NodeId, Time},
 };
 
 const CHECK_EVERY: Duration = Duration::from_millis(100);

@@ -6,13 +6,16 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use crate::{
-    groups::Groups,
-    node::{AnyNode, Responses},
-    runtime::{on_worker, sleep},
+    environment::{
+        runtime::{on_worker, sleep},
+        storage::{GroupStorage, StorageError},
+    },
+    model::{
+        status::{Evidence, Status, missing::Method},
+        types::{GroupId, NodeId, Role},
+    },
+    node::{AnyNode, Responses, groups::Groups},
     shards::{MAP_GROUP, routing::Router, state::ShardMap},
-    status::{Evidence, Status, missing::Method},
-    storage::{GroupStorage, StorageError},
-    types::{GroupId, NodeId, Role},
 };
 
 const CHECK_EVERY: Duration = Duration::from_millis(500);

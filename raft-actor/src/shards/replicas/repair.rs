@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use crate::{
-    error::StartError,
-    groups::Groups,
-    node::{Responses, Survey},
-    runtime::on_worker,
+    environment::{
+        runtime::on_worker,
+        storage::{GroupStorage, StorageError},
+    },
+    model::{error::StartError, status::missing::Method, types::GroupId},
+    node::{Responses, Survey, groups::Groups},
     shards::MAP_GROUP,
-    status::missing::Method,
-    storage::{GroupStorage, StorageError},
-    types::GroupId,
 };
 
 /// Returns the problem that it has repaired. `error` is that of the start.

@@ -7,14 +7,16 @@ use std::{
 };
 
 use crate::{
-    runtime::{sleep, timeout},
+    environment::runtime::{sleep, timeout},
+    model::{
+        status::Status,
+        types::{GroupId, NodeId, Role, Time},
+    },
     shards::{
         requests::{NOT_LEADER, Owner, Reply, Request, Target},
         routing::Router,
         state::{Replica, ShardMap},
     },
-    status::Status,
-    types::{GroupId, NodeId, Role, Time},
 };
 
 const CHECK_EVERY: Duration = Duration::from_millis(100);

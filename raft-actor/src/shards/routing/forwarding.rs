@@ -7,17 +7,22 @@ use tokio::sync::mpsc;
 
 use super::{Replied, Router, peers::REPLY_BYTES_MAX};
 use crate::{
-    error::{SessionError, WriteError, wording::cannot_decode},
-    message::{Envelope, ShardMessage},
-    runtime::{Affinity, Permit},
-    sessions::{SessionCommand, SessionOutput},
+    codec::guard::reason_of,
+    environment::runtime::{Affinity, Permit},
+    model::{
+        error::{SessionError, WriteError, wording::cannot_decode},
+        message::{Envelope, ShardMessage},
+        types::{GroupId, NodeId},
+    },
     shards::{
         MAP_GROUP,
         requests::{Input, Outcome, Reply, Request, Target},
         state::Replica,
     },
-    state_machine::{Allowance, Encoding, StateMachineError, reason_of},
-    types::{GroupId, NodeId},
+    state::{
+        sessions::{SessionCommand, SessionOutput},
+        state_machine::{Allowance, Encoding, StateMachineError},
+    },
 };
 
 /// Sending requests.

@@ -9,13 +9,15 @@ use bytes::{Bytes, BytesMut};
 
 use super::{Addressee, Router, WAIT_MAX};
 use crate::{
-    error::WriteError,
-    runtime::{on_worker, timeout},
+    environment::runtime::{on_worker, timeout},
+    model::{
+        error::WriteError,
+        types::{NodeId, Time},
+    },
     shards::{
         requests::{Outcome, Reply, Request, Target},
         state::Export,
     },
-    types::{NodeId, Time},
 };
 
 const BYTES_MIN: u64 = 16 << 10;

@@ -13,16 +13,20 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::{
-    config::Config,
-    error::WriteError,
-    groups::Groups,
-    membership::Membership,
-    message::{Envelope, Message, ShardMessage},
-    runtime::{Permit, Permits, Shares, sleep, timeout, until},
+    environment::{
+        runtime::{Permit, Permits, Shares, sleep, timeout, until},
+        transport::PeerLink,
+    },
+    model::{
+        config::Config,
+        error::WriteError,
+        membership::Membership,
+        message::{Envelope, Message, ShardMessage},
+        types::{GroupId, NodeId, SenderIdentity, Time},
+    },
+    node::groups::Groups,
     shards::{MAP_GROUP, requests::unreachable, state::ShardMap},
-    state_machine::Allowance,
-    transport::PeerLink,
-    types::{GroupId, NodeId, SenderIdentity, Time},
+    state::state_machine::Allowance,
 };
 
 /// A node counts as unresponsive if it has not replied for this long. After [`AVOID_MAX`], it gets another

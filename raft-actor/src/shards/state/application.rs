@@ -13,17 +13,22 @@ use super::{
     shard::Shard,
 };
 use crate::{
-    config::Config,
-    error::{StartError, WriteError},
+    codec::{digest::build_of, encoding::encode},
+    environment::runtime::BoxFuture,
+    model::{
+        config::Config,
+        error::{StartError, WriteError},
+        types::{LogId, LogIndex, NodeId, ShardId, Term},
+    },
     node::{ImpairmentWatch, Node, NodeBuilder, Untyped, downcast},
-    runtime::BoxFuture,
-    sessions::{SessionCommand, Sessions},
     shards::{
         Sharded,
         requests::{Input, OWN_TYPES, Outcome, Output, Reply, Request, Target},
     },
-    state_machine::{BatchStateMachine, Encoding, StateMachineError, build_of, encode, encode_checked},
-    types::{LogId, LogIndex, NodeId, ShardId, Term},
+    state::{
+        sessions::{SessionCommand, Sessions},
+        state_machine::{BatchStateMachine, Encoding, StateMachineError, encode_checked},
+    },
 };
 
 /// The reply of another node, with the leader of the group as that node knows it.

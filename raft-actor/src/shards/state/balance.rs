@@ -6,7 +6,7 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use super::map::{MapChange, MapCommand, ShardMap};
-use crate::types::GroupId;
+use crate::model::types::GroupId;
 
 /// Returns the next command that balances the map. Returns `None` if there is nothing to do until the map
 /// changes.

@@ -15,19 +15,27 @@ use super::{
     shard::{Shard, to_bytes},
 };
 use crate::{
-    entry::SnapshotView,
+    codec::{
+        encoding::encode,
+        guard::{discard, guarded},
+    },
+    model::{
+        entry::SnapshotView,
+        types::{ClusterTime, GroupId, LogIndex, ShardId},
+    },
     node::{Impairment, ImpairmentWatch},
-    replica::single_entry::Applied,
-    sessions::{SessionCommand, SessionOutput, SessionTable, Sessions},
     shards::{
         Sharded, checksum,
         requests::{CopyInfo, Input, Output, Owner, Reply},
     },
-    state_machine::{
-        Allowance, Batch, BatchStateMachine, Digest, Encoding, FeedView, MachineInfo, Position, Records,
-        StateMachineError, discard, encode, guarded, outbox_of, outside_command, result,
+    state::{
+        exactly_once::single_entry::Applied,
+        sessions::{SessionCommand, SessionOutput, SessionTable, Sessions},
+        state_machine::{
+            Allowance, Batch, BatchStateMachine, Digest, Encoding, FeedView, MachineInfo, Position, Records,
+            StateMachineError, outbox_of, outside_command, result,
+        },
     },
-    types::{ClusterTime, GroupId, LogIndex, ShardId},
 };
 
 /// The version of the snapshot format.
@@ -613,7 +621,7 @@ impl<S: Sharded> BatchStateMachine for Shards<S> {
     }
 
     fn decode_command(bytes: &Bytes) -> Result<Self::Command, StateMachineError> {
-        Ok(match crate::stored::take(bytes)? {
+        Ok(match crate::model::postcard_values::take(bytes)? {
             (GroupCommand::Write(shard, ()), write) => {
                 GroupCommand::Write(shard, Sessions::<S>::decode_command(&bytes.slice_ref(write))?)
             }
@@ -731,9 +739,9 @@ impl Head {
         let Some((&FORMAT, stages)) = head.split_first() else {
             return Err("the snapshot of the group has an unknown format; upgrade this node".into());
         };
-        let (stages, rest) = crate::stored::take(stages)?;
+        let (stages, rest) = crate::model::postcard_values::take(stages)?;
         let idle_entries = match rest.split_first() {
-            Some((Head::MINOR.., added)) => crate::stored::take(added)?.0,
+            Some((Head::MINOR.., added)) => crate::model::postcard_values::take(added)?.0,
             _ => BTreeMap::new(),
         };
         Ok(Head { stages, idle_entries })

@@ -8,9 +8,11 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use bytes::Bytes;
 
 use crate::{
-    config::Config,
-    replica::command::{BuiltIn, BuiltInCommand, SessionCommand},
-    state_machine::note_key_usage,
+    model::config::Config,
+    state::{
+        exactly_once::command::{BuiltIn, BuiltInCommand, SessionCommand},
+        state_machine::note_key_usage,
+    },
 };
 
 /// Most writes store two keys, so this equals the default without shards.

@@ -8,12 +8,14 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    entry::SnapshotView,
-    error::WriteError,
+    model::{
+        entry::SnapshotView,
+        error::WriteError,
+        status::ShardLayout,
+        types::{GroupId, LogIndex, NodeId, ShardId},
+    },
     shards::{MAP_GROUP, requests::Owner},
-    state_machine::{Digest, MachineInfo, Position, StateMachine, StateMachineError},
-    status::ShardLayout,
-    types::{GroupId, LogIndex, NodeId, ShardId},
+    state::state_machine::{Digest, MachineInfo, Position, StateMachine, StateMachineError},
 };
 
 /// Each group needs memory, and sends heartbeats.

@@ -10,12 +10,13 @@ use super::{
     key_budget::KeyBudget,
 };
 use crate::{
-    error::ReadError,
+    model::{
+        error::ReadError,
+        types::{GroupId, LogIndex, Role, ShardId, Term},
+    },
     node::{AnyNode, Consistency, Node, Untyped},
-    sessions::SessionCommand,
     shards::requests::{Input, Outcome, Reply, unreachable, write_error},
-    state_machine::Page,
-    types::{GroupId, LogIndex, Role, ShardId, Term},
+    state::{sessions::SessionCommand, state_machine::Page},
 };
 
 /// Replaces the methods of [`Node`] that need the type of the state machine.

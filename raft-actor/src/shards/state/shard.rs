@@ -3,12 +3,16 @@
 use std::io;
 
 use crate::{
-    entry::{SnapshotMeta, SnapshotView},
-    replica::single_entry::{Applied, apply_entry},
-    sessions::{SessionCommand, SessionOutput, Sessions},
+    model::{
+        entry::{SnapshotMeta, SnapshotView},
+        types::{ClusterTime, LogId, LogIndex, Term},
+    },
     shards::Sharded,
-    state_machine::{BatchStateMachine, Position, Records, StateMachineError, position_record},
-    types::{ClusterTime, LogId, LogIndex, Term},
+    state::{
+        exactly_once::single_entry::{Applied, apply_entry},
+        sessions::{SessionCommand, SessionOutput, Sessions},
+        state_machine::{BatchStateMachine, Position, Records, StateMachineError, position_record},
+    },
 };
 
 #[derive(Default)]
@@ -99,7 +103,7 @@ impl<S: Sharded> Shard<S> {
     }
 
     fn restore_with(records: &Records, bytes: &[u8]) -> Result<Shard<S>, StateMachineError> {
-        let ((index, time, group_time), mut rest) = crate::stored::take(bytes)?;
+        let ((index, time, group_time), mut rest) = crate::model::postcard_values::take(bytes)?;
         let mut machine = Sessions::default();
         machine.restore(records, &mut rest)?;
         Ok(Shard { machine, index, idle_entries: 0, time, group_time })
@@ -107,7 +111,8 @@ impl<S: Sharded> Shard<S> {
 
     /// Checks that the application accepts a snapshot, and can restore it.
     pub(super) fn check_snapshot(bytes: &[u8]) -> Result<(), StateMachineError> {
-        let (_, mut rest) = crate::stored::take::<(LogIndex, ClusterTime, ClusterTime)>(bytes)?;
+        let (_, mut rest) =
+            crate::model::postcard_values::take::<(LogIndex, ClusterTime, ClusterTime)>(bytes)?;
         Sessions::<S>::check_snapshot(&mut rest)?;
         Shard::<S>::restore(bytes).map(drop)
     }

@@ -11,12 +11,14 @@ use tokio::sync::oneshot;
 use super::writes::NewWrite;
 use crate::{
     actors::messages::{ChangeResult, ReceivedWrite, ToReplicator, Waiter},
-    error::WriteError,
-    membership::ChangeError,
-    message::{ForwardMembershipChangeReply, ForwardWrites, ForwardWritesReply, Message, PART_BYTES},
-    runtime::{Permits, mailbox::Addr},
-    state_machine::MachineType,
-    types::{NodeId, Term, Time},
+    environment::runtime::{Permits, mailbox::Addr},
+    model::{
+        error::WriteError,
+        membership::ChangeError,
+        message::{ForwardMembershipChangeReply, ForwardWrites, ForwardWritesReply, Message, PART_BYTES},
+        types::{NodeId, Term, Time},
+    },
+    state::state_machine::MachineType,
 };
 
 /// The maximum total size of the commands in one message to the leader. A larger command is sent alone.

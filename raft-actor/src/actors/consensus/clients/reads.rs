@@ -5,9 +5,11 @@ use std::{collections::BTreeMap, time::Duration};
 use crate::{
     actors::messages::{Consistency, Read},
     core::Input,
-    error::ReadError,
-    message::ReadId,
-    types::{LogIndex, NodeId, Time},
+    model::{
+        error::ReadError,
+        message::ReadId,
+        types::{LogIndex, NodeId, Time},
+    },
 };
 
 /// Reads that wait for a leader are combined if their deadlines differ by at most this much. The earliest

@@ -10,11 +10,13 @@ use super::writes::NewWrite;
 use crate::{
     actors::messages::ToApplier,
     core::{Input, Raft},
-    error::WriteError,
-    executed::Work,
-    runtime::mailbox::Addr,
-    state_machine::execution::{RunOrder, RunResult},
-    types::{ClusterTime, LogId, LogIndex, Time},
+    environment::runtime::mailbox::Addr,
+    model::{
+        error::WriteError,
+        executed::Work,
+        types::{ClusterTime, LogId, LogIndex, Time},
+    },
+    state::state_machine::execution::{RunOrder, RunResult},
 };
 
 /// A run rarely reaches more, and would only return the rest.

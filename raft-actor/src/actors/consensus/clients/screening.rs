@@ -20,10 +20,12 @@ use super::writes::NewWrite;
 use crate::{
     actors::consensus::peers::Peers,
     core::Raft,
-    error::wording::{UNCONFIRMED, cannot_decode},
-    message::{CommandCheck, Message},
-    state_machine::{Encoding, MachineType},
-    types::{NodeId, Time},
+    model::{
+        error::wording::{UNCONFIRMED, cannot_decode},
+        message::{CommandCheck, Message},
+        types::{NodeId, Time},
+    },
+    state::state_machine::{Encoding, MachineType},
 };
 
 /// The maximum total size of the commands in one check. A larger command is sent alone.

@@ -8,8 +8,10 @@ use std::{collections::VecDeque, time::Duration};
 use super::writes::NewWrite;
 use crate::{
     actors::overload::{Queue, Work},
-    error::WriteError,
-    types::{LogIndex, Time},
+    model::{
+        error::WriteError,
+        types::{LogIndex, Time},
+    },
 };
 
 /// How much unapplied work the log gets. It covers a commit, so that the state machine stays busy.

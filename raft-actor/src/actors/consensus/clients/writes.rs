@@ -6,9 +6,11 @@ use bytes::Bytes;
 
 use crate::{
     actors::messages::{EntryWaiter, Waiter},
-    error::WriteError,
-    state_machine::MachineType,
-    types::{LogId, LogIndex, Time},
+    model::{
+        error::WriteError,
+        types::{LogId, LogIndex, Time},
+    },
+    state::state_machine::MachineType,
 };
 
 /// A write that is not in the log yet.
@@ -130,7 +132,10 @@ impl Writes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{actors::messages::Reply, runtime::Permits, state_machine::Encoding, types::Term};
+    use crate::{
+        actors::messages::Reply, environment::runtime::Permits, model::types::Term,
+        state::state_machine::Encoding,
+    };
 
     /// Returns two batches of three writes. The first begins at index 5 in term 2, the second at index 8 in
     /// term 3.

@@ -9,10 +9,12 @@ use serde::{Deserialize, Serialize};
 use crate::{
     actors::consensus::peers::Peers,
     core::Raft,
-    extensions::{Extensions, Tagged, tag},
-    message::Message,
-    status::{Comparison, StateDigest},
-    types::{NodeId, Time},
+    model::{
+        extensions::{Extensions, Tagged, tag},
+        message::Message,
+        status::{Comparison, StateDigest},
+        types::{NodeId, Time},
+    },
 };
 
 #[derive(Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, atomic::AtomicBool};
 
-use crate::{runtime::Watch, types::NodeId};
+use crate::{environment::runtime::Watch, model::types::NodeId};
 
 #[derive(Default)]
 pub(crate) struct TurnSignals {

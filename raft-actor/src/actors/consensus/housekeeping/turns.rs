@@ -20,11 +20,13 @@ use super::{
 };
 use crate::{
     actors::{consensus::peers::Peers, messages::Job},
-    config::Config,
     core::{Input, Raft},
-    message::{Housekeeping, Message},
-    status::StateDigest,
-    types::{LogIndex, NodeId, Role, Term, Time},
+    model::{
+        config::Config,
+        message::{Housekeeping, Message},
+        status::StateDigest,
+        types::{LogIndex, NodeId, Role, Term, Time},
+    },
 };
 
 /// After this time, a node does its work without a turn.

@@ -10,7 +10,7 @@ use super::disks::Disks;
 use crate::{
     actors::expected_disk::ExpectedDisk,
     core::Raft,
-    types::{NodeId, Time},
+    model::types::{NodeId, Time},
 };
 
 /// The maximum number of nodes outside the log whose addresses are remembered.

@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::{actors::expected_disk::ExpectedDisk, types::Time};
+use crate::{actors::expected_disk::ExpectedDisk, model::types::Time};
 
 /// A process announces at most its address from the settings and its address from the log.
 const ANNOUNCED_MAX: usize = 2;

@@ -6,8 +6,10 @@ use super::{Peer, Peers};
 use crate::{
     actors::messages::ToReplicator,
     core::{Input, Raft},
-    message::{IdentityMismatch, Message, RequestVoteReply},
-    types::{NodeId, SenderIdentity, Time},
+    model::{
+        message::{IdentityMismatch, Message, RequestVoteReply},
+        types::{NodeId, SenderIdentity, Time},
+    },
 };
 
 impl Peers {

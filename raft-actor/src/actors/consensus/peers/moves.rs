@@ -17,10 +17,12 @@ use super::Peers;
 use crate::{
     actors::messages::ToReplicator,
     core::Raft,
-    extensions::{Extensions, Tagged, tag},
-    membership::{ChangeError, MembershipChange},
-    message::Message,
-    types::{LogId, NodeId, Time},
+    model::{
+        extensions::{Extensions, Tagged, tag},
+        membership::{ChangeError, MembershipChange},
+        message::Message,
+        types::{LogId, NodeId, Time},
+    },
 };
 
 /// How long a node waits before each test of a logged address.

@@ -8,11 +8,13 @@
 use std::time::Duration;
 
 use crate::{
-    config::Config,
     core::Raft,
-    membership::Membership,
-    message::IdentityMismatch,
-    types::{NodeId, Role, SenderIdentity, Time},
+    model::{
+        config::Config,
+        membership::Membership,
+        message::IdentityMismatch,
+        types::{NodeId, Role, SenderIdentity, Time},
+    },
 };
 
 /// The member may reject every successor, so the pause between transfers doubles up to this many times.

@@ -3,10 +3,12 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
-    config::Config,
     core::Raft,
-    message::IdentityMismatch,
-    types::{NodeId, Time},
+    model::{
+        config::Config,
+        message::IdentityMismatch,
+        types::{NodeId, Time},
+    },
 };
 
 /// The maximum number of rejected peers that are remembered.

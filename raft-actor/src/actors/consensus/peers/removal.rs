@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use crate::{
-    config::Config,
     core::Raft,
-    types::{NodeId, Role, Time},
+    model::{
+        config::Config,
+        types::{NodeId, Role, Time},
+    },
 };
 
 pub(crate) struct Removal {

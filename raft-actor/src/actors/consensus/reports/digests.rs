@@ -9,10 +9,12 @@ use std::time::Duration;
 use crate::{
     actors::messages::DigestReply,
     core::Raft,
-    entry::{Entry, Payload},
-    error::DigestError,
-    status::StateDigest,
-    types::{ClusterTime, LogIndex, NodeId, Time},
+    model::{
+        entry::{Entry, Payload},
+        error::DigestError,
+        status::StateDigest,
+        types::{ClusterTime, LogIndex, NodeId, Time},
+    },
 };
 
 /// How many digests the status contains. A node that lags has no newer ones in common with the others.

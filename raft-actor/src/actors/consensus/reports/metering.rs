@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use crate::{
     core::Raft,
-    meters::Meters,
-    types::{LogIndex, NodeId, Role, Term, Time},
+    model::{
+        meters::Meters,
+        types::{LogIndex, NodeId, Role, Term, Time},
+    },
 };
 
 /// The minimum time between the beginnings of two writes that are measured.

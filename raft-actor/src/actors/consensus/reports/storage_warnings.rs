@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use crate::{
     actors::messages::Scrubbed,
     core::{Input, Raft},
-    storage::Findings,
-    types::NodeId,
+    environment::storage::Findings,
+    model::types::NodeId,
 };
 
 const NEXT_SNAPSHOT: &str = "the disk is almost full: the next snapshot may not fit, and without it the log \

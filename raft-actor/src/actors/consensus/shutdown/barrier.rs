@@ -14,8 +14,10 @@ use std::collections::BTreeMap;
 use crate::{
     actors::consensus::peers::Peers,
     core::Raft,
-    message::{Message, ReadId, ReadIndex},
-    types::NodeId,
+    model::{
+        message::{Message, ReadId, ReadIndex},
+        types::NodeId,
+    },
 };
 
 /// The ids of the two requests. No read has such an id, so the core ignores the replies.

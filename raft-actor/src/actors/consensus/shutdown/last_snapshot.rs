@@ -13,11 +13,13 @@ use crate::{
         },
         messages::{LastSnapshot, ToApplier},
     },
-    extensions::Extensions,
-    message::Message,
-    runtime::{SharedRuntime, timeout},
-    status::{Comparison, StateDigest},
-    types::{NodeId, Time},
+    environment::runtime::{SharedRuntime, timeout},
+    model::{
+        extensions::Extensions,
+        message::Message,
+        status::{Comparison, StateDigest},
+        types::{NodeId, Time},
+    },
 };
 
 /// No check before a turn has this id.

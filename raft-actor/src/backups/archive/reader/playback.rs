@@ -11,15 +11,17 @@ use parking_lot::Mutex;
 
 use super::{Archive, Heads, Loaded, Origin, vanished};
 use crate::{
-    backup::{BackupReader, Header},
     backups::{
         destination::{Found, Report},
         name::shown_time,
+        offline::{Replayer, SKIPPED_LATER, contains_skipped},
         refusal::Refusal,
     },
-    entry::{Entry, SnapshotMeta},
-    offline::{Replayer, SKIPPED_LATER, contains_skipped},
-    types::{ClusterId, ClusterTime, LogId, LogIndex},
+    codec::backup_file::{BackupReader, Header},
+    model::{
+        entry::{Entry, SnapshotMeta},
+        types::{ClusterId, ClusterTime, LogId, LogIndex},
+    },
 };
 
 /// Judges whether a build can restore a backup, by its header and the beginning of its state.

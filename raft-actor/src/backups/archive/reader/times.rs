@@ -10,7 +10,7 @@ use crate::{
         name::shown_time,
         refusal::{Refusal, Target},
     },
-    types::LogIndex,
+    model::types::LogIndex,
 };
 
 impl Archive {

@@ -6,7 +6,7 @@ use crate::{
         lineage::Lineage,
         name::Name,
     },
-    types::{ClusterId, NodeId},
+    model::types::{ClusterId, NodeId},
 };
 
 const MINUTE: Duration = Duration::from_secs(60);

@@ -8,8 +8,10 @@ use std::{
 use super::{Next, Wait};
 use crate::{
     core::protocol::Action,
-    membership::{Membership, MembershipChange, plan::Plan},
-    types::{GroupId, NodeId, Time},
+    model::{
+        membership::{Membership, MembershipChange, plan::Plan},
+        types::{GroupId, NodeId, Time},
+    },
 };
 
 pub(crate) struct Cluster<'a> {

@@ -2,7 +2,10 @@
 //! explains why the steps are safe.
 
 use super::{Cluster, Next, Wait, first_step};
-use crate::{core::protocol::Action, membership::MembershipChange, types::NodeId};
+use crate::{
+    core::protocol::Action,
+    model::{membership::MembershipChange, types::NodeId},
+};
 
 impl Cluster<'_> {
     pub(super) fn repair_lost_disk(&self) -> Next {

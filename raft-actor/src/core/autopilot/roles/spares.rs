@@ -15,7 +15,7 @@
 use std::cmp::Reverse;
 
 use super::{Cluster, Next, Wait};
-use crate::{
+use crate::model::{
     membership::{Membership, MembershipChange},
     types::NodeId,
 };

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use super::{Cluster, Next, Wait, cluster::record, first_step};
-use crate::{
+use crate::model::{
     membership::{MembershipChange, plan::Plan},
     types::NodeId,
 };

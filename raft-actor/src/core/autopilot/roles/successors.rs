@@ -17,7 +17,7 @@
 use std::cmp::Reverse;
 
 use super::{Cluster, Next, TakeOver, Wait, cluster::record, first_step};
-use crate::{
+use crate::model::{
     membership::{MembershipChange, plan::Plan},
     types::NodeId,
 };

@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::*;
-use crate::{
+use crate::model::{
     membership::{Membership, MembershipChange},
     types::{GroupId, Time},
 };

@@ -11,13 +11,15 @@
 use super::state::Protocol;
 use crate::{
     core::Effect,
-    entry::SnapshotMeta,
-    membership::{
-        Membership,
-        decision::{ApplyFailure, Decision, Verdict},
+    model::{
+        entry::SnapshotMeta,
+        membership::{
+            Membership,
+            decision::{ApplyFailure, Decision, Verdict},
+        },
+        receipt::{Mismatch, Recorder},
+        types::{LogId, LogIndex, Term, Time},
     },
-    receipt::{Mismatch, Recorder},
-    types::{LogId, LogIndex, Term, Time},
 };
 
 #[derive(Clone, Debug, Default)]

@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use super::state::Protocol;
-use crate::types::{LogIndex, Time};
+use crate::model::types::{LogIndex, Time};
 
 /// How long a hang that has ended makes a leader wait longer.
 const HANG_MEMORY: Duration = Duration::from_secs(600);

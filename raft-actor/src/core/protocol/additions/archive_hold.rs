@@ -4,7 +4,7 @@
 //! that is short of space, and at an operator's purge. The archive then has a gap.
 
 use super::state::Protocol;
-use crate::{
+use crate::model::{
     entry::TermMap,
     membership::Membership,
     types::{LogId, LogIndex},

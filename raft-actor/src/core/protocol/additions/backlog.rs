@@ -13,7 +13,7 @@ use super::{
     progress::Progress,
     state::{Applying, Protocol},
 };
-use crate::types::{LogIndex, Time};
+use crate::model::types::{LogIndex, Time};
 
 impl Protocol {
     pub(crate) fn is_behind(&self, now: Time) -> bool {

@@ -20,9 +20,11 @@ use std::time::Duration;
 use super::state::{Protocol, RoleState, Votes};
 use crate::{
     core::Effect,
-    message::{IdentityMismatch, Message, RequestVote},
-    snapshot::LOWER_HALF,
-    types::{HardState, LogId, LogIndex, NOBODY, NodeId, SenderIdentity, Term},
+    model::{
+        message::{IdentityMismatch, Message, RequestVote},
+        snapshot_meta::LOWER_HALF,
+        types::{HardState, LogId, LogIndex, NOBODY, NodeId, SenderIdentity, Term},
+    },
 };
 
 /// The entry that every initial member writes itself.

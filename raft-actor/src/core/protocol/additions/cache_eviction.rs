@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::{progress::Progress, state::Protocol};
-use crate::types::LogIndex;
+use crate::model::types::LogIndex;
 
 /// This much of the cache may hold entries that nobody waits for. After an election, the new leader sends
 /// them to followers that are slightly behind.

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::{progress::Progress, state::Protocol};
-use crate::types::{LogIndex, Time};
+use crate::model::types::{LogIndex, Time};
 
 /// How long the peer may be silent, in addition to an election timeout. This is enough for a restart.
 const SILENCE_MAX: Duration = Duration::from_secs(10);

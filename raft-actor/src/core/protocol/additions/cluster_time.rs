@@ -14,11 +14,13 @@ use serde::{Deserialize, Serialize};
 use super::state::Protocol;
 use crate::{
     core::Effect,
-    entry::Payload,
-    extensions::{Extensions, Tagged, tag},
-    message::Message,
-    receipt::Recorder,
-    types::{ClusterTime, NodeId, Term, Time},
+    model::{
+        entry::Payload,
+        extensions::{Extensions, Tagged, tag},
+        message::Message,
+        receipt::Recorder,
+        types::{ClusterTime, NodeId, Term, Time},
+    },
 };
 
 /// How much time the cluster forgets if the leader fails.

@@ -8,7 +8,7 @@
 //! that loses its disk later has no vote, as in any other cluster.
 
 use super::state::{Protocol, ReceivedSnapshot};
-use crate::{
+use crate::model::{
     entry::{Entry, Payload, SnapshotMeta},
     membership::Membership,
     types::{LogId, LogIndex, Term},

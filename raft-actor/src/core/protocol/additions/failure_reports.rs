@@ -9,11 +9,13 @@ use serde::{Deserialize, Serialize};
 use super::{progress::Progress, state::Protocol};
 use crate::{
     core::Effect,
-    extensions::{Extensions, Tagged, tag},
-    membership::decision::{ApplyFailure, Decision},
-    message::Message,
-    receipt::Upgraded,
-    types::{LogId, LogIndex, NodeId, Role, Term, Time},
+    model::{
+        extensions::{Extensions, Tagged, tag},
+        membership::decision::{ApplyFailure, Decision},
+        message::Message,
+        receipt::Upgraded,
+        types::{LogId, LogIndex, NodeId, Role, Term, Time},
+    },
 };
 
 /// Always empty.

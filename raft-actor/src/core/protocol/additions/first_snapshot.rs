@@ -9,8 +9,10 @@
 use super::state::Protocol;
 use crate::{
     core::Effect,
-    entry::{Entry, Payload},
-    types::{LogIndex, Time},
+    model::{
+        entry::{Entry, Payload},
+        types::{LogIndex, Time},
+    },
 };
 
 /// Returns the command of the application in a command of the log, if there is one.

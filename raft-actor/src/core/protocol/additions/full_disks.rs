@@ -15,7 +15,7 @@ use std::time::Duration;
 use super::state::{Protocol, Snapshots};
 use crate::{
     core::{Effect, Input},
-    types::{LogId, Time},
+    model::types::{LogId, Time},
 };
 
 /// The log takes space in whole files. This many bytes, or half of the free space, may go at any time.

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 use super::state::Protocol;
 use crate::{
     core::{Effect, LogReader},
-    types::{LogIndex, Time},
+    model::types::{LogIndex, Time},
 };
 
 /// The minimum time between two attempts. A failing disk can damage every new snapshot.

@@ -68,9 +68,11 @@ use super::{
 };
 use crate::{
     core::Effect,
-    membership::Membership,
-    message::{AppendEntries, AppendOutcome, IdentityMismatch, Message},
-    types::{LogIndex, NodeId, SenderIdentity},
+    model::{
+        membership::Membership,
+        message::{AppendEntries, AppendOutcome, IdentityMismatch, Message},
+        types::{LogIndex, NodeId, SenderIdentity},
+    },
 };
 
 /// The maximum number of rejected peers that are reported within an election timeout.

@@ -7,10 +7,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::state::Protocol;
-use crate::{
+use crate::model::{
     entry::{SnapshotMeta, TermMap},
     extensions::{Extensions, Tagged, tag},
-    stored::decode_exact,
+    postcard_values::decode_exact,
     types::LogIndex,
 };
 

@@ -14,10 +14,12 @@ use serde::{Deserialize, Serialize};
 use super::state::Protocol;
 use crate::{
     core::Effect,
-    extensions::{Extensions, Tagged, tag},
-    message::Message,
-    stored::decode_exact,
-    types::{LogId, LogIndex, NodeId, Term},
+    model::{
+        extensions::{Extensions, Tagged, tag},
+        message::Message,
+        postcard_values::decode_exact,
+        types::{LogId, LogIndex, NodeId, Term},
+    },
 };
 
 #[derive(Clone, Debug, Default)]

@@ -28,8 +28,10 @@ use std::time::Duration;
 use super::{log::Cut, state::Protocol};
 use crate::{
     core::Effect,
-    message::{IdentityMismatch, Message, RequestVoteReply},
-    types::{LogIndex, NodeId, SenderIdentity},
+    model::{
+        message::{IdentityMismatch, Message, RequestVoteReply},
+        types::{LogIndex, NodeId, SenderIdentity},
+    },
 };
 
 /// For this long, and for two election timeouts, only the new incarnation must respond. The recorded one may

@@ -13,7 +13,7 @@
 use std::collections::BTreeSet;
 
 use super::state::Protocol;
-use crate::{
+use crate::model::{
     entry::SnapshotMeta,
     membership::Membership,
     message::{Message, ReplicatedIndex},

@@ -21,7 +21,7 @@ use std::time::Duration;
 use super::{
     membership_checks::Amendment, progress::Progress, snapshot_transfer::SnapshotTransfer, state::Protocol,
 };
-use crate::{
+use crate::model::{
     entry::SnapshotMeta,
     message::Readiness,
     types::{LogIndex, NodeId},

@@ -1,7 +1,7 @@
 //! The first application of an entry defines its result, and every other build must reproduce it.
 //!
-//! A leader records the results of its own term in [receipts](crate::receipt). A node with another build
-//! holds each such entry back until it has found its receipt. A receipt states a fact about committed
+//! A leader records the results of its own term in [receipts](crate::model::receipt). A node with another
+//! build holds each such entry back until it has found its receipt. A receipt states a fact about committed
 //! entries, so it need not be committed itself. If the term ends without one, the entry stays unchecked, so
 //! nobody waits for a leader that has crashed. From its [switch](super::switch) on, a store needs no
 //! receipts.
@@ -11,10 +11,12 @@ use std::{collections::BTreeMap, mem, time::Duration};
 use super::state::Protocol;
 use crate::{
     core::{Effect, LogReader},
-    entry::{Entry, Payload},
-    membership::Membership,
-    receipt::{Announcement, EntryResult, RESULTS_MAX, Recorder, is_receipt, results_in},
-    types::{LogId, LogIndex, Term, Time},
+    model::{
+        entry::{Entry, Payload},
+        membership::Membership,
+        receipt::{Announcement, EntryResult, RESULTS_MAX, Recorder, is_receipt, results_in},
+        types::{LogId, LogIndex, Term, Time},
+    },
 };
 
 /// How long a receipt waits for the next command, with which it shares an fsync.

@@ -7,7 +7,7 @@
 //! Without a record, the node may have applied its whole log, and only a leader can confirm that.
 
 use super::state::Protocol;
-use crate::types::{LogId, LogIndex, NodeId};
+use crate::model::types::{LogId, LogIndex, NodeId};
 
 /// What keeps a node from returning to the state that it had before its restart.
 #[derive(Clone, Copy, Debug)]

@@ -12,11 +12,13 @@ use super::{
 };
 use crate::{
     core::Effect,
-    membership::{
-        ChangeError,
-        decision::{ApplyFailure, Decision, Verdict},
+    model::{
+        membership::{
+            ChangeError,
+            decision::{ApplyFailure, Decision, Verdict},
+        },
+        types::{LogId, LogIndex},
     },
-    types::{LogId, LogIndex},
 };
 
 // The leader's own decisions.

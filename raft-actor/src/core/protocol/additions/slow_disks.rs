@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use super::state::Protocol;
-use crate::types::Time;
+use crate::model::types::Time;
 
 impl Protocol {
     /// Returns how long the disk has been hanging, or `None` if it works. A disk hangs if writes are pending

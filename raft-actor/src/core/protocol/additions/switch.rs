@@ -1,4 +1,5 @@
-//! The switch, after which a store logs [executed entries](crate::executed), and how they enter the log.
+//! The switch, after which a store logs [executed entries](crate::model::executed), and how they enter the
+//! log.
 //!
 //! The leader runs requests before it appends them, so their rows rest on a certain end of the log. It
 //! appends them only if the log still ends there. Log matching (Raft §5.3) then gives each entry the same
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use super::{membership_checks::Amendment, progress::Progress, state::Protocol};
 use crate::{
     core::Effect,
-    types::{ClusterTime, LogId, LogIndex, NodeId},
+    model::types::{ClusterTime, LogId, LogIndex, NodeId},
 };
 
 impl Protocol {

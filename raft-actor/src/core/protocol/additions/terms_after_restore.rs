@@ -19,9 +19,11 @@ use std::time::Duration;
 use super::{log::Cut, state::Protocol};
 use crate::{
     core::Effect,
-    entry::{Entry, Payload, SnapshotMeta},
-    snapshot::{ENTRIES_SKIPPED, TERMS_SKIPPED},
-    types::{LogId, LogIndex, Term},
+    model::{
+        entry::{Entry, Payload, SnapshotMeta},
+        snapshot_meta::{ENTRIES_SKIPPED, TERMS_SKIPPED},
+        types::{LogId, LogIndex, Term},
+    },
 };
 
 /// The Unix time of term 0: the start of 2025. A late start keeps the terms near `TERM_JUMP_MAX`, which

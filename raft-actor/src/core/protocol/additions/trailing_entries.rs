@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use super::state::Protocol;
-use crate::types::LogIndex;
+use crate::model::types::LogIndex;
 
 /// The size of the trailing entries can exceed its limit by one part in this many.
 const MARKS_PER_LIMIT: u64 = 16;

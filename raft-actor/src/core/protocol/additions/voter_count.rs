@@ -6,7 +6,7 @@
 //! recovery records the size of each group but group 0.
 
 use super::state::Protocol;
-use crate::membership::Membership;
+use crate::model::membership::Membership;
 
 impl Protocol {
     pub(crate) fn wanted_voters(&self) -> u64 {

@@ -2,10 +2,12 @@
 
 use super::state::{Applying, Protocol};
 use crate::{
-    config::Config,
     core::{Effect, LogReader},
-    entry::Entries,
-    types::{LogIndex, Term},
+    model::{
+        config::Config,
+        entry::Entries,
+        types::{LogIndex, Term},
+    },
 };
 
 impl Protocol {

@@ -20,9 +20,11 @@ use super::{
 };
 use crate::{
     core::LogReader,
-    entry::Payload,
-    message::{Message, RequestVote, RequestVoteReply},
-    types::{NodeId, Role, Term, Time},
+    model::{
+        entry::Payload,
+        message::{Message, RequestVote, RequestVoteReply},
+        types::{NodeId, Role, Term, Time},
+    },
 };
 
 /// The minimum length of the random part of the election timeout, as a multiple of the time that it takes

@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use crate::{
+use crate::model::{
     entry::{Entries, Entry, LogState, LogWrite, Payload, SnapshotMeta, TermMap},
     membership::{Membership, decision::Decision},
     types::{ClusterTime, HardState, LogId, LogIndex},

@@ -1,7 +1,7 @@
 //! The only way in which a leader appends a membership, with the rule for each kind of change (Raft §6).
 
 use super::{progress::Progress, state::Protocol};
-use crate::{
+use crate::model::{
     entry::Payload,
     membership::{ChangeError, Membership, decision::Decision, digest},
     types::{LogId, NodeId},

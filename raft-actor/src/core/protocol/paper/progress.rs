@@ -8,7 +8,7 @@
 use std::{collections::VecDeque, time::Duration};
 
 use super::{catch_up_retention::Retention, failure_reports::Report, snapshot_transfer::SnapshotTransfer};
-use crate::{
+use crate::model::{
     config::Config,
     message::{AppendEntries, PART_BYTES, Readiness},
     status::{PeerState, PeerStatus},

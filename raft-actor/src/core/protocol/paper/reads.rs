@@ -35,8 +35,10 @@ use std::{mem, time::Duration};
 use super::state::{LeaderReads, Protocol, ReadRequest, ReadRound};
 use crate::{
     core::Effect,
-    message::{Message, ReadId, ReadIndex, ReadIndexReply},
-    types::{LogIndex, NodeId, SenderIdentity, Time},
+    model::{
+        message::{Message, ReadId, ReadIndex, ReadIndexReply},
+        types::{LogIndex, NodeId, SenderIdentity, Time},
+    },
 };
 
 /// The maximum number of rounds in flight. The leader spreads them evenly over a round trip.

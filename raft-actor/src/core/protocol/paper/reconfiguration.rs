@@ -21,8 +21,10 @@ use super::{
 };
 use crate::{
     core::Effect,
-    membership::{ChangeError, Membership, MembershipChange, MembershipError},
-    types::{NodeId, Time},
+    model::{
+        membership::{ChangeError, Membership, MembershipChange, MembershipError},
+        types::{NodeId, Time},
+    },
 };
 
 // Changes.

@@ -11,9 +11,11 @@ use super::{
 };
 use crate::{
     core::{Effect, LogReader},
-    entry::{Entries, Entry, Payload},
-    message::{AppendEntries, AppendEntriesReply, AppendOutcome, Message, PART_BYTES},
-    types::{ClusterTime, LogId, LogIndex, NodeId, Role, SenderIdentity},
+    model::{
+        entry::{Entries, Entry, Payload},
+        message::{AppendEntries, AppendEntriesReply, AppendOutcome, Message, PART_BYTES},
+        types::{ClusterTime, LogId, LogIndex, NodeId, Role, SenderIdentity},
+    },
 };
 
 // The leader.

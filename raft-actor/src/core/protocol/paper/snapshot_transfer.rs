@@ -2,7 +2,7 @@
 
 use std::{mem, time::Duration};
 
-use crate::{config::Config, entry::SnapshotMeta, types::Time};
+use crate::model::{config::Config, entry::SnapshotMeta, types::Time};
 
 /// The maximum number of snapshot chunks in flight to one peer.
 const CHUNKS_INFLIGHT_MAX: u64 = 4;

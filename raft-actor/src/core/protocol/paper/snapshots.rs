@@ -10,11 +10,13 @@ use super::{
     state::{Protocol, ReceivedSnapshot, RoleState, SnapshotFailure, Snapshots},
 };
 use crate::{
-    config::Config,
     core::Effect,
-    entry::SnapshotMeta,
-    message::{InstallSnapshot, InstallSnapshotReply, Message},
-    types::{ClusterTime, LogId, LogIndex, NodeId, Role},
+    model::{
+        config::Config,
+        entry::SnapshotMeta,
+        message::{InstallSnapshot, InstallSnapshotReply, Message},
+        types::{ClusterTime, LogId, LogIndex, NodeId, Role},
+    },
 };
 
 /// Snapshots up to this size cost so little that the log need not grow by their size before the next one.

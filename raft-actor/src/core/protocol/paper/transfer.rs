@@ -8,9 +8,11 @@ use super::{
 };
 use crate::{
     core::Effect,
-    membership::TransferError,
-    message::{Message, TimeoutNow},
-    types::{NodeId, Role},
+    model::{
+        membership::TransferError,
+        message::{Message, TimeoutNow},
+        types::{NodeId, Role},
+    },
 };
 
 impl Protocol {
