@@ -119,7 +119,10 @@ impl Drawn {
             Err(it) if it.reason.contains("clock") && covers(&self.misdated) => {
                 return self.count("a time with a wrong clock");
             }
-            Err(refusal) => panic!("{time} is refused without a cause: {refusal:?}"),
+            Err(refusal) => {
+                let files = Vec::from_iter(share.contents().files.keys().cloned());
+                panic!("{time} is refused without a cause: {refusal:?}, from {from}, with {files:#?}")
+            }
         };
         let places =
             APPLIED.with_borrow(|all| BTreeMap::from_iter(all.iter().map(|(at, it)| (it.0 as usize, *at))));
@@ -201,9 +204,14 @@ impl Drawn {
         let first = index_of(&from.unwrap());
         let until = LogIndex(first + site.draw(last - first + 1));
         let undo = save(site, replay(site, &share, from, Target::Until(until.next().0)).await.unwrap());
-        if APPLIED.with_borrow(|all| all.range(until.0 + 1..).any(|(index, _)| *index <= last)) {
+        let command = APPLIED.with_borrow(|all| all.range(..=last).next_back().map(|(index, _)| *index));
+        if let Some(command) = command.filter(|index| *index > until.0) {
             let refusal = all.check_consent(Some(("undo", &undo.0)), None).unwrap_err();
-            assert!(refusal.contains("`replay share --from "), "{refusal}");
+            // A backup with all commands needs no replay. It can be in the directory of another node.
+            let mut backups = site.shares.values().flat_map(|share| backups_of(share, self.genesis));
+            let names_backup =
+                backups.any(|it| index_of(&it) >= command && refusal.contains(&format!("--restore {it}")));
+            assert!(names_backup || refusal.contains("`replay share --from "), "{refusal}");
             self.count("an undo");
         }
         assert_eq!(all.check_consent(Some(("undo", &undo.0)), Some(consent)), Ok(()));
