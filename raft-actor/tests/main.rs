@@ -60,6 +60,7 @@ mod sessions;
 mod shards;
 mod simulated_upgrades;
 mod simulation;
+mod site;
 mod slow_apply;
 mod slow_commands;
 mod slow_links;

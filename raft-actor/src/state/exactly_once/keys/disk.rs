@@ -122,3 +122,26 @@ impl io::Read for Packer<'_> {
         self.receipts.after_table().read(buffer)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{super::receipts::head, *};
+    use crate::model::types::ClusterTime;
+
+    fn receipt(expires: u64, id: u128) -> Vec<u8> {
+        [&head(ClusterTime(expires), id.to_be_bytes())[..], &[7; 60]].concat()
+    }
+
+    #[test]
+    fn a_table_loads_keys_in_any_order_but_none_twice() {
+        let receipts = Vec::from_iter((0..500).map(|id| receipt(id * 7 % 50, id.into())));
+        let table = KeyTable::of(receipts.clone()).unwrap();
+        for (id, bytes) in (0_u128..).zip(&receipts) {
+            assert_eq!(table.get(id.to_be_bytes()).unwrap().receipt().bytes(), bytes);
+        }
+        assert_eq!((table.chunks.count, table.per_user[&[7; 8]]), (500, 500));
+        for repeated in [receipt(0, 0), receipt(99, 0)] {
+            assert!(KeyTable::of([receipts.clone(), vec![repeated]].concat()).is_none());
+        }
+    }
+}
