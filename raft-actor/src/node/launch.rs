@@ -142,9 +142,7 @@ impl Parts {
         };
         self.decide_to_join(&state, recovered.skips_backup);
         let backup = snapshot.clone().filter(SnapshotMeta::is_backup_before_skip);
-        // A storage may write the term before the entry, so a crash can leave half of the first write.
-        let is_torn = state.hard_state == FIRST_TERM && state.last() == LogId::ZERO && self.backup.is_none();
-        if (state.is_new() || is_torn) && !self.joins {
+        if self.needs_bootstrap(&state) {
             // Don't combine this line with the `await`. The future would then hold a reference to the
             // builder, and could not move between threads.
             let first = self.bootstrap(&mut state, is_witness)?;
@@ -256,6 +254,12 @@ impl Parts {
         self.joins |= skips_backup || (self.joins_if_empty && is_empty);
         // The node has already given up its own first entry. See `Raft::join_if_yielded`.
         self.joins |= self.config.self_repair && is_empty && state.hard_state.fence.is_some();
+    }
+
+    fn needs_bootstrap(&self, state: &LogState) -> bool {
+        // A storage may write the term before the entry, so a crash can leave half of the first write.
+        let is_torn = state.hard_state == FIRST_TERM && state.last() == LogId::ZERO && self.backup.is_none();
+        (state.is_new() || is_torn) && !self.joins
     }
 
     /// Returns the first write for an empty storage. This write makes the node an initial member of the
