@@ -1,4 +1,4 @@
-//! The handlers, one file per route. [`Admin::routes`](crate::Admin::routes) mounts them.
+//! The handlers, one file per subject. [`Admin::routes`](crate::Admin::routes) mounts them.
 
 pub(crate) mod backup;
 pub(crate) mod cluster;
