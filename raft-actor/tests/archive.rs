@@ -299,6 +299,12 @@ fn replay_can_do_what_the_status_claims() {
     }
 }
 
+/// In this seed, a node restarts after the loss of all files, and saves its old entries without their times.
+#[test]
+fn a_file_with_undated_entries_hides_no_time() {
+    assert!(run(5).contains_key("a time"));
+}
+
 #[test]
 fn a_repair_that_fails_raises_the_alarm_until_one_works() {
     APPLIED.take();

@@ -37,9 +37,11 @@ impl Archive {
     /// Reads few files if the clocks are right, and otherwise all those whose dates contradict each other.
     async fn timeline_around(&mut self, time_ms: u64) -> Result<Timeline, Refusal> {
         let (seconds, files) = (time_ms / 1000, &self.history.files);
-        let later = files.iter().filter(|it| it.seconds >= seconds).map(|it| it.first.previous()).min();
+        let later = || files.iter().filter(|it| it.seconds >= seconds);
         let earlier = files.iter().filter(|it| it.seconds <= seconds).map(|it| it.last).max();
-        let ends = || later.into_iter().chain(earlier);
+        // After a restart, a file has old entries without their times. Only its end bounds the entry.
+        let ends = [earlier, later().map(|it| it.first.previous()).min(), later().map(|it| it.last).min()];
+        let ends = || ends.into_iter().flatten();
         let (mut low, mut high) = (ends().min().unwrap_or_default(), ends().max().unwrap_or_default().next());
         // A file has no marks if its node had no quorum, or has restarted before it saved them.
         let mut step: u64 = 1;
