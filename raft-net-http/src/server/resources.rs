@@ -78,9 +78,9 @@ impl Endpoint {
     /// Shows a notice only in the status, or removes it. This is public only for our other crates.
     #[doc(hidden)]
     pub fn set_notice(&self, kind: ProblemKind, message: Option<&str>) {
-        self.problems.clear(kind);
-        if let Some(message) = message {
-            self.problems.raise(kind.with(message));
+        match message {
+            Some(message) => self.problems.replace(kind.with(message)),
+            None => self.problems.clear(kind),
         }
     }
 }

@@ -92,7 +92,9 @@ impl Ticket {
         let is_waiting = |line: &mut BTreeMap<Rank, Arc<Condvar>>| {
             line.contains_key(&rank) && line.range(..rank).nth(turns.at_once - 1).is_some()
         };
-        !call.wait_while_for(&mut line, is_waiting, self.wait_max).timed_out()
+        call.wait_while_for(&mut line, is_waiting, self.wait_max);
+        // The turn can come together with the timeout.
+        !is_waiting(&mut line)
     }
 
     /// Passes the turn on.

@@ -152,6 +152,11 @@ impl Problems {
         is_new
     }
 
+    /// Does the same, but keeps the new message.
+    pub fn replace(&self, problem: Problem) {
+        self.0.lock().insert(problem.kind, problem.message);
+    }
+
     pub fn clear(&self, kind: ProblemKind) {
         self.0.lock().remove(&kind);
     }
